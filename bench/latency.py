@@ -24,7 +24,8 @@ import trio
 
 from quorker import App
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
-from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine import devices
 from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site

@@ -47,7 +47,7 @@ USERS_OF_DASK = (
 )
 OF_ENGINES = (
     "world", "cases", "scenario_files", "generators", "disks", "oracles", "client_requests", "core_engine",
-    "stack_engine", "search", "deployment", "workloads", "runner",
+    "stack_engine", "search", "deployment", "workloads", "runner", "cluster", "sans_io",
 )  # fmt: skip
 OF_SIMULATIONS = ("harness", "hosts", "programs", "state_machines", "simulation", "races")
 ALSO = {
@@ -90,7 +90,7 @@ ALSO = {
     **dict.fromkeys(USERS_OF_DASK, REMOTE_SEARCHES),
     **{f"{SIM}/{each}/*": [*PRINTED_RUNS, FAULT_MATRIX, "e2e/examples/*"] for each in OF_SIMULATIONS},
     "app/quorker/isolation/*": ["app/testing/*", "sim/simulation/*", "sim/programs/*"],
-    f"{SIM}/stories/*": [*PRINTED_RUNS, "sim/stories/*", "sim/scenarios/*"],
+    f"{SIM}/*stories/*": [*PRINTED_RUNS, "sim/*stories/*", "sim/scenarios/*"],
     f"{SIM}/verification/*": ["sim/commands/*", "sim/campaigns/*"],
     "tests/released/*": ["released/*"],
 }

@@ -8,7 +8,9 @@ import pytest
 
 from quorker_core import self_checks
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.cases.case import Case, Move, StoreKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import StoreKnobs
+from quorker_sim.cluster.cases.operations import Move
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS

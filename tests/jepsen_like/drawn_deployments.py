@@ -23,7 +23,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from quorker_jepsen_like.real.deployments.conclusions import compare
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_sim import SimulationWarning, deployments, run
-from quorker_sim.cases.case import with_jobs
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.deployment.unplanned import UnplannedEvents
 from quorker_sim.scenario_files.scenario import load

@@ -26,8 +26,12 @@ from quorker_core.raft import election
 from quorker_core.raft.messages import NOBODY
 from quorker_core.session import ClientSession
 from quorker_core.wire.roster import Roster
-from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.steady import Steadiness

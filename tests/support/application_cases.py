@@ -1,8 +1,10 @@
 """Builds small cases of the simulated application."""
 
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, by_time
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BuiltInApp
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.world.units import MS
 
 

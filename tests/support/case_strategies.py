@@ -15,38 +15,20 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from quorker_core.jobs.levels import LEVELS, NEWEST
-from quorker_sim.cases.case import (
-    GROUPED_MAX,
-    LATENCIES,
-    OF_MEMBERSHIP,
-    Case,
-    ClockKnobs,
-    DiskKnobs,
-    JobsKnobs,
-    MachineKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Point,
-    RaftKnobs,
-    SizeKnobs,
-    Trap,
-    by_time,
-)
-from quorker_sim.cases.fault_rules import VOTERS_MIN, without_idle_faults
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import GROUPED_MAX, LATENCIES, ClockKnobs, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Point, Trap
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs, SizeKnobs
 from quorker_sim.cluster.cases.numbered_ops import parts_of
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.variants import VOTERS_MIN
+from quorker_sim.cluster.files.limits import OF_BARE_MEMBERS
+from quorker_sim.cluster.generators.faults import kinds_of_faults
 from quorker_sim.cluster.generators.settings import SMALL
-from quorker_sim.generators.strategies import (
-    DURATIONS,
-    FAULTS_MAX,
-    SEED_MAX,
-    faults,
-    instants,
-    kinds_of_faults,
-)
-from quorker_sim.scenario_files.limits import OF_BARE_MEMBERS
+from quorker_sim.generators.strategies import DURATIONS, FAULTS_MAX, SEED_MAX, faults, instants
 from quorker_sim.world.units import MS, SECOND, US
 
 TRAPS_MAX: Final = 3

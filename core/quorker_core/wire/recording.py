@@ -26,6 +26,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
+from quorker_core.wire.recording_magic import MAGIC
 
 _UNIONS = (Union, get_origin(int | None))
 # A recording has this placeholder instead of a whole state machine, which is compared separately.
@@ -98,7 +99,6 @@ def _record(wanted: Any, plain: Decoded) -> Any:
     return wanted(**{field.name: _value(hints[field.name], value) for field, value in named})
 
 
-MAGIC: Final = b"QKREC1\n"
 FRAME: Final = struct.Struct("<III")
 _LENGTH: Final = struct.Struct("<I")
 _STATE: Final = struct.Struct("<QBQQQQ")

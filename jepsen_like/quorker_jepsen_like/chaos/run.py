@@ -35,7 +35,9 @@ from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import Observations, new_directory, prepare_reports, reported, watch_leader
 from quorker_jepsen_like.runner import exit_on_windows, run_plan
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 
 CLIENTS: Final = 3
 CALLS_PER_SECOND: Final = 20

@@ -34,8 +34,9 @@ from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
-from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Op, OpKind
+from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.enqueues import RETRIES
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
 from quorker_sim.world.process_ids import ProcessId

@@ -23,7 +23,8 @@ from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real.machine import POWER_CUT, PROGRAM, SETTINGS, Controls
 from quorker_jepsen_like.real.pace import Stopwatch
 from quorker_jepsen_like.waiting import poll, wait_until
-from quorker_sim.cases.case import QUEUES, JobsKnobs
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import QUEUES
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
 

@@ -11,7 +11,8 @@ from typing import Final
 from quorker_jepsen_like.real.pace import TIMING, TimeScale
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import NO_EFFECT, Observations
-from quorker_sim.cases.case import OF_MEMBERSHIP, Case, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, OpKind
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.stories.calls import (
     FAILED,

@@ -14,8 +14,9 @@ import trio
 from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.waiting import poll, wait_until
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_table import UNNOTICED
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.world.randomness import mix
 

@@ -9,7 +9,7 @@ from quorker_jepsen_like.enqueues import settled_jobs
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioWorkload
 from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.verdict import RealVerdict, judge
-from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_transport.client.client import open_client
 
 

@@ -25,12 +25,14 @@ from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
-from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, Op, OpKind, Target, by_time
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_targets import links_cut_by, swizzled
-from quorker_sim.sans_io.network_faults import PARTITIONS
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.disks.damage import DAMAGE
+from quorker_sim.sans_io.network_faults import PARTITIONS
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, US

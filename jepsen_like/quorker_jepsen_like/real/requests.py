@@ -17,7 +17,9 @@ from quorker_core.packing import Decoded
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioClient, ScenarioWorkload
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
-from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import HOUR_MS
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.oracles.model.malformed_commands import MALFORMED
 from quorker_sim.workloads.job_requests import BRIEF_MS, KEPT, STRANGE
 from quorker_sim.world.randomness import Stream

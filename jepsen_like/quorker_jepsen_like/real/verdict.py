@@ -16,7 +16,7 @@ from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, QUARANTINED, 
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.enqueues import judge_calls
 from quorker_jepsen_like.real.clients import CallLog
-from quorker_sim.cases.case import Op
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.oracles.linearizability import search as linearizability
 from quorker_sim.oracles.linearizability.histories import HistoryLine, Operation, operations
 from quorker_sim.oracles.linearizability.search import FencedLock, HistoryVerdict, Judgement, TextMap

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.runner.any_case import build, run_case

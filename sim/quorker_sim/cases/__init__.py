@@ -1,4 +1,4 @@
 """Says what a run is: a case, which is a world and one of the `subjects`.
 
-This package declares the faults and operations, and the engines perform them.
+This package declares the faults, and the engines perform them. It knows no protocol.
 """

@@ -11,7 +11,7 @@ from difflib import get_close_matches
 from enum import Flag, StrEnum, auto
 from typing import Final
 
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cases.units import (
     FRACTION,
     MESSAGE,
@@ -30,6 +30,7 @@ GROUP: Final = (0, (1 << 16) - 1)
 HOUR_MS: Final = 3_600_000
 YEAR_MS: Final = 365 * 24 * HOUR_MS
 UNNOTICED: Final = 1  # the `amount` of a roll-back or wipe after which no option makes the member rejoin
+MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 HEALED: Final = "the network is whole again"
 LINKS_WORK: Final = "the links of {who} work again"
 

@@ -4,15 +4,14 @@ from collections.abc import Iterator, Sequence
 from itertools import permutations
 from typing import TypeAlias
 
-from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Fault, FaultKind
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.world.randomness import Stream
 
 K = FaultKind
-Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
+Pairs: TypeAlias = list[tuple[int, int]]
 
 
-def links_cut_by(fault: Fault, node: NodeId, nodes: Sequence[NodeId], seed: int) -> Pairs:
+def links_cut_by(fault: Fault, node: int, nodes: Sequence[int], seed: int) -> Pairs:
     """Return the directed links that a partition cuts if its target is `node`."""
     match fault.kind:
         case K.DEAF:
@@ -32,17 +31,17 @@ def links_cut_by(fault: Fault, node: NodeId, nodes: Sequence[NodeId], seed: int)
             return links_around(node, nodes)
 
 
-def links_around(node: NodeId, nodes: Sequence[NodeId]) -> Pairs:
+def links_around(node: int, nodes: Sequence[int]) -> Pairs:
     others = [other for other in nodes if other != node]
     return [(other, node) for other in others] + [(node, other) for other in others]
 
 
-def links_across(sides: int, nodes: Sequence[NodeId]) -> Pairs:
+def links_across(sides: int, nodes: Sequence[int]) -> Pairs:
     """Return all links between two groups. Bit i of `sides` is the group of node i."""
     return [(one, other) for one, other in permutations(nodes, 2) if (sides >> one ^ sides >> other) & 1]
 
 
-def peer_of(fault: Fault, count: int) -> NodeId:
+def peer_of(fault: Fault, count: int) -> int:
     """Return the other end of a fault between two of `count` members."""
     return fault.peer or fault.amount % count + 1
 
@@ -51,7 +50,7 @@ def draws_of(fault: Fault, seed: int) -> Stream:
     return Stream(seed, "fault", fault.kind, fault.at_ns, fault.amount)
 
 
-def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple[NodeId, int, int]]:
+def swizzled(fault: Fault, nodes: Sequence[int], seed: int) -> Iterator[tuple[int, int, int]]:
     """Yield each member whose messages a `swizzle` fault holds back, with the nanoseconds until the
     hold begins and until it ends."""
     draw = draws_of(fault, seed)
@@ -60,7 +59,7 @@ def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple
         yield node, draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
 
 
-def unseen(ring: Sequence[NodeId]) -> Pairs:
+def unseen(ring: Sequence[int]) -> Pairs:
     """Return the links to cut so that each member reaches a majority, but no two members reach the
     same majority."""
     count = len(ring)

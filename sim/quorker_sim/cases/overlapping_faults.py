@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Container
 from functools import partial
 
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 
 
 class Overlaps:

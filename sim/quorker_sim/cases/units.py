@@ -12,11 +12,15 @@ from typing import Final, TypeAlias, TypeGuard
 from quorker_core.durations import UNIT_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
-from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.world.randomness import MILLION
 
 _SHOWN: Final = ("s", "ms", "us", "ns")
-MESSAGES: Final = tuple(FILTERED.values())
+MESSAGES: Final = (
+    "AppendEntries", "AppendResponse", "Heartbeat", "HeartbeatResponse", "RequestVote", "VoteResponse",
+    "InstallSnapshot", "TimeoutNow", "ForwardTransfer", "ForwardProposal", "ForwardRead", "ReadResponse",
+    "RejoinRequest", "RejoinResponse", "between members",
+)  # fmt: skip
+"""Lists the kinds of messages that a `filter` can name. Files store their positions."""
 Table: TypeAlias = dict[str, Decoded]
 
 

@@ -9,9 +9,10 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import JobsKnobs, Op, OpKind
-from quorker_sim.oracles.applied_entries import JobOracles, Order
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.stories.facts import PADDING, name_in
+from quorker_sim.oracles.applied_entries import JobOracles, Order
 
 POISON: Final = "poison"  # a task that kills its worker, unless the worker runs inside a member
 RETRIES: Final = (

@@ -12,12 +12,13 @@ from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
+from quorker_sim.cluster.stories.facts import facts_of, name_of
+from quorker_sim.cluster.stories.words import format_answer
 from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
 from quorker_sim.stories.events import EventKind
-from quorker_sim.cluster.stories.facts import name_of
 from quorker_sim.stories.story import Story
-from quorker_sim.cluster.stories.words import format_answer, format_value
+from quorker_sim.stories.words import format_value
 
 OnRead: TypeAlias = Callable[[Decoded, QuorkerError | None, int], None]
 """Takes the value or the error of a query, and the log index that the value reflects."""
@@ -50,17 +51,17 @@ class CallRecorder:
         """Record that a job only tests the recovery, so that stories leave it out."""
         order.is_probe = True
         if self._story is not None:
-            self._story.facts.probes.append(order.ids)
+            facts_of(self._story).probes.append(order.ids)
 
     def on_work(self, token: int, work_ns: int) -> None:
         """Record when this work is done. If that is during a freeze, nothing is left to stop."""
         if self._story is not None:
-            self._story.facts.work_ends_ns[token] = self._story.now() + work_ns
+            facts_of(self._story).work_ends_ns[token] = self._story.now() + work_ns
 
     def on_given_up(self, token: int) -> None:
         """Record that the client has stopped by itself, because this lease may be over."""
         if self._story is not None and not self._is_dead():
-            self._story.facts.given_up.add(token)
+            facts_of(self._story).given_up.add(token)
 
     def begin_command(self, command: c.Command) -> Resolve:
         """Like `begin`, for a command, which may ask for jobs."""

@@ -3,7 +3,9 @@
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import HOUR_MS
+from quorker_sim.cluster.cases.operations import Op, OpKind
 
 OFFERED: Final = "offered"  # No worker serves this queue, so its jobs wait for a fetch.
 CREATE: Final = c.CreateJob("", "task", b"contract", OFFERED, (), 24 * HOUR_MS)

@@ -10,10 +10,11 @@ from typing import Final
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import Case, Op
-from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.scripts import CREATE, enqueueing
 from quorker_sim.client_requests.store import OUTCOME_MS, K, Requester, Requests, Ways
+from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.world.randomness import Stream
 
 KEPT: Final = 4  # how many recent tokens and ids a client remembers

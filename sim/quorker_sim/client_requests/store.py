@@ -13,10 +13,11 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
-from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead
+from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.world.randomness import Stream

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker.cli.output import print_line
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.stories.narration.summary import Told
 from quorker_sim.runner.failure_story import failure_story
 from quorker_sim.stories.ending import consequences_in, traceback_of
-from quorker_sim.cluster.stories.narration.summary import Told
 from quorker_sim.world.violation import plain_name
 
 FRAMES_SHOWN: Final = 3

@@ -13,10 +13,10 @@ from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.values import DurationOption, option
 from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cases.case import Case
-from quorker_sim.cluster.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.units import duration_text
+from quorker_sim.cluster.cases.broken_guarantees import breach_label
+from quorker_sim.cluster.cases.lease_situations import OF_LEASES
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.progress import campaign_progress
 from quorker_sim.commands.replay import (
@@ -258,7 +258,7 @@ def shrink_and_tell(
 
 
 def _size_of(case: Case) -> str:
-    faults = len(case.plan) + len(case.subject.traps)
+    faults = len(case.plan) + len(case.traps)
     if faults <= FAULTS_LISTED:
         return describe(case)
     return f"{counted(faults, 'fault')} and {counted(len(case.subject.ops), 'operation')}"

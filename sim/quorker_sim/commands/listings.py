@@ -10,11 +10,11 @@ from typing import Annotated, Final
 from quorker.cli.output import print_json, print_table
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK
-from quorker_sim.cases.case import OpKind, Point
 from quorker_sim.cases.fault_table import KINDS
+from quorker_sim.cases.faults import Point
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.oracle_names import ORACLES
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.commands.replay import Output
 from quorker_sim.cluster.files.key_listing import (
     NOTES,
     Section,
@@ -23,6 +23,7 @@ from quorker_sim.cluster.files.key_listing import (
     sections,
 )
 from quorker_sim.cluster.files.real_processes import obstacles
+from quorker_sim.commands.replay import Output
 from quorker_sim.scenario_files.scenario import Scenario, load, shipped
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.workloads.profiles import PROFILES

@@ -23,9 +23,11 @@ from quorker.isolation.not_tested import SKIPS_ASSERTIONS
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.wire.recording import Recording, read_recording
-from quorker_sim.cluster.cases.broken_guarantees import breach_words
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport, breach_words
 from quorker_sim.cases.units import duration_text
+from quorker_sim.cluster.files.doubtful_cases import warn_of_twins
+from quorker_sim.cluster.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.commands.failures import failure_lines, print_failure
 from quorker_sim.commands.progress import progress_line
 from quorker_sim.harness.tracebacks import users_traceback
@@ -35,10 +37,10 @@ from quorker_sim.runner.failure_story import retold, without_story
 from quorker_sim.runner.narrated import narrated, told
 from quorker_sim.scenario_files.arguments import ArgumentKind, kind_of, require_kind
 from quorker_sim.scenario_files.changed_course import change_of_course
-from quorker_sim.scenario_files.doubtful_cases import warn_of_twins
+from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
 from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of, file_line, replay_line, seed_line
-from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, is_handwritten, load
+from quorker_sim.scenario_files.scenario import Scenario, is_handwritten, load
 from quorker_sim.scenario_files.untested import misses, mistakes_in
 from quorker_sim.search.failures import shrink_and_save
 from quorker_sim.search.processes import JOBS_MAX
@@ -46,7 +48,6 @@ from quorker_sim.search.shrink import RESEEDS, RUNS_MAX, ShrinkStep, describe
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation
-from quorker_sim.cluster.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.warning import printed_warnings, warn
@@ -462,7 +463,7 @@ def _subtitle(report: RunReport, command: str) -> str:
         f"{case.subject.voters} members"
         + (f" and {case.subject.spares} spares" if case.subject.spares else ""),
         f"{case.subject.clients} clients" if case.subject.clients else "bare Raft",
-        counted(len(case.plan) + len(case.subject.traps), "fault"),
+        counted(len(case.plan) + len(case.traps), "fault"),
     ]
     parts = [
         *(cluster if case.subject.has_cluster else [describe(case)]),
@@ -524,7 +525,7 @@ def _print_found(found: CaseFailure, to: Path, output: Format, *, is_saved: bool
     mutant = found.mutant
     document = {
         "oracle": violation.oracle if violation else "",
-        "faults": len(case.plan) + len(case.subject.traps),
+        "faults": len(case.plan) + len(case.traps),
         "operations": len(case.subject.ops) + len(case.subject.moves),
         "members": len(case.nodes),
         "runs": found.runs,

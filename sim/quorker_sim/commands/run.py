@@ -13,6 +13,7 @@ from quorker.cli.values import option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cluster.cases.broken_guarantees import breach_label
+from quorker_sim.cluster.files.doubtful_cases import warn_of_twins
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.replay import (
     Bug,
@@ -35,9 +36,9 @@ from quorker_sim.commands.replay import (
 )
 from quorker_sim.runner.failure_story import retold, without_story
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
-from quorker_sim.scenario_files.doubtful_cases import warn_of_twins
+from quorker_sim.scenario_files.heading import ExpectedOutcome
 from quorker_sim.scenario_files.limits import checked_seed
-from quorker_sim.scenario_files.scenario import ExpectedOutcome, Scenario, judge, load, unreached
+from quorker_sim.scenario_files.scenario import Scenario, judge, load, unreached
 from quorker_sim.scenario_files.untested import untested
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name

@@ -15,7 +15,7 @@ from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker.values.printable import printable
 from quorker.values.remote_errors import formattable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.report import RunReport
 from quorker_sim.commands.failures import failure_lines
 from quorker_sim.commands.races import Show, refuse_options, search_races
 from quorker_sim.commands.replay import (

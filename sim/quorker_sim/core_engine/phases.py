@@ -4,84 +4,61 @@ Each phase is a simpy process. Beside it run the processes of the nemesis and of
 Subclasses in `cluster` and `jobs_cluster` define the replicated state and its clients.
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Mapping
-from dataclasses import replace
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
-from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, Fault, FaultKind, NetworkKnobs
-from quorker_sim.cases.fault_rules import obstacle
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs, DiskKnobs
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.long_work import event_budget, waiting_ns
 from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.cluster.cases.subjects import OnCore
-from quorker_sim.core_engine.faults.nemesis import Nemesis
-from quorker_sim.sans_io.network_faults import Strike
+from quorker_sim.cluster.cases.variants import obstacle
+from quorker_sim.core_engine.faults.nemesis import MemberNemesis
 from quorker_sim.core_engine.members.host import MemberHost
-from quorker_sim.core_engine.members.world import SimWorld, Traps
-from quorker_sim.sans_io.links import Network
-from quorker_sim.sans_io.recording import RecordingKernel, RecordingNetwork
+from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.steady import Steadiness
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.oracles.raft_checks import FIRST, Oracles
-from quorker_sim.stories.events import NEMESIS, RUN, EventKind
+from quorker_sim.sans_io.faults import Strike
+from quorker_sim.sans_io.nodes_run import NodesRun, Recovery
+from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import Callback, SimKernel
+from quorker_sim.world.kernel import Callback
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, member
 from quorker_sim.world.units import US
-from quorker_sim.world.violation import Violation, budget_spent
+from quorker_sim.world.violation import budget_spent
 
 DELIVERED: Final = int(What.DELIVERED)
 OF_CONNECTIONS: Final = (FaultKind.CONNECTION_RESET, FaultKind.UPGRADE, FaultKind.DOWNGRADE)
-HEALTHY_NETWORK: Final = NetworkKnobs(latency="uniform", median_ns=300 * US)
 HEALTHY_DISK: Final = DiskKnobs(latency="uniform", median_ns=100 * US)
 
 
-class Recovery(Protocol):
-    """Watches a phase that must reach a goal in time."""
-
-    def watch(self) -> ProcessGenerator:
-        """Run as a simpy process that returns when everything works again."""
-        ...
-
-    def verdict(self) -> Violation:
-        """Return the violation that says why the cluster has not recovered in time."""
-        ...
-
-
-class Phases[HostT: MemberHost](ABC):
+class Phases[HostT: MemberHost](NodesRun[SimWorld, HostT]):
     """Builds the nodes of one case and drives them through the phases of a run. Call `run` only
     once."""
 
     empty_state: SnapshotState  # the snapshot's content before any entry is applied
-    healthy_network = HEALTHY_NETWORK
 
     def __init__(self, case: Case[OnCore], trace: Trace) -> None:
         self.case = case
         self._first = ConfState(voters=tuple(range(1, case.subject.voters + 1)))
         durables = {node_id: self._formatted(node_id) for node_id in case.nodes}
-        if trace.story is None:
-            kernel = SimKernel()
-            network = Network(kernel, case.seed, case.network, self._deliver)
-        else:
-            kernel = RecordingKernel(trace.story)
-            network = RecordingNetwork(trace.story, kernel, case.seed, case.network, self._deliver)
+        self.world = SimWorld(case, trace, self._deliver, Oracles(durables))
         if any(fault.kind in OF_CONNECTIONS for fault in case.plan):
-            network.connect()
-        traps = Traps(case.subject.traps, trace.story)
-        self.world = SimWorld(case, kernel, trace, network, Oracles(durables), traps)
+            self.world.network.connect()
         self.prepare()
-        self.nodes: dict[NodeId, HostT] = {
-            node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes
-        }
-        self.nemesis = Nemesis(self.world, self.nodes, self.strikes(), self.client_of, self.job_holder)
+        self.nodes = {node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes}
+        self.nemesis = MemberNemesis(self.world, self.nodes, self.strikes(), self.job_holder)
 
     # ------------------------------------------------------------------ for subclasses
 
@@ -96,17 +73,9 @@ class Phases[HostT: MemberHost](ABC):
         fault."""
         return {}
 
-    def client_of(self, fault: Fault) -> str:
-        """Return the name of the client that a fault of clients strikes."""
-        return "the client"
-
     def job_holder(self) -> int:
         """Return the number of the client that holds a job, or 0."""
         return 0
-
-    @abstractmethod
-    def begin(self) -> None:
-        """Starts the operations."""
 
     @abstractmethod
     def recovery(self, core: list[NodeId]) -> Recovery:
@@ -209,20 +178,23 @@ class Phases[HostT: MemberHost](ABC):
             raise goal.verdict()
 
     def heal(self) -> None:
-        """Disarm the traps, and make the network and the disks fast and reliable."""
-        self.world.traps.armed.clear()
-        self.world.network.heal(replace(self.healthy_network, wire_bytes=self.case.network.wire_bytes))
+        """Make the disks fast too."""
+        super().heal()
         for node in self.nodes.values():
             node.disk.knobs = HEALTHY_DISK
 
+    def restart(self, node: HostT) -> None:
+        node.disk.heal()
+        node.apply_ns = 0
+        node.clock.set_wall_rate(self.world.kernel.now, 0)
+        node.resume()
+        if node.raft is None:
+            node.start()
+
     def begin_recovery(self) -> Recovery:
         """End all faults. Some members may stay down permanently."""
-        world = self.world
         case = self.case
-        if world.trace.story is not None:
-            world.trace.story.enter(RUN, EventKind.PHASE, "all faults end")
-        self.heal()
-        self.nemesis.end_all()
+        self.end_faults()
         draw = Stream(case.seed, "calm")
         lost = draw.sample(list(self.nodes), case.subject.dead_in_calm)
         for node_id in lost:

@@ -15,8 +15,9 @@ import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cluster.cases.promised_times import SUCCESSION_TIMEOUTS
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, EventKind
@@ -66,7 +67,7 @@ class Steadiness:
     def watch(self) -> ProcessGenerator:
         """Start once the messages that the chaos delayed have arrived, because an old transfer
         request may depose a leader."""
-        has_jobs = self._world.subject.has_job_store
+        has_jobs = isinstance(self._world.subject, JobsOnCore)
         self._world.network.set_knobs(EVEN)
         yield self._world.kernel.timeout(self._late_ns)
         yield self._timeouts(SETTLES)

@@ -9,15 +9,16 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, Op
-from quorker_sim.cases.fault_rules import struck_client
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.cases.subjects import WithClients
-from quorker_sim.sans_io.network_faults import End, Strike, missed
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.membership import CHANGES, planned
 from quorker_sim.core_engine.phases import Phases
 from quorker_sim.core_engine.session_client import Dialer, SessionClient
+from quorker_sim.sans_io.faults import End, Strike, missed
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.clock import NodeClock
 
@@ -110,19 +111,16 @@ class ClientCluster[NodeT: MemberNode, ClientT: SessionClient](Phases[NodeT]):
     def _wall_jump(self, node: MemberHost, fault: Fault) -> None:
         self._jump(node.clock, fault.amount)
 
-    def client_of(self, fault: Fault) -> str:
-        return f"c{struck_client(fault, self.knobs)}"
-
     def _process_of(self, fault: Fault) -> SessionClient | MemberNode | None:
         """Return the process that a fault of clients strikes. That of a member is struck only if
         the fault names a client that lives there."""
-        client = self.clients[struck_client(fault, self.knobs)]
+        client = self.clients[self.case.subject.struck_client(fault)]
         if client.home is None:
             return client
         return client.home if fault.client else None
 
     def _is_alive(self, fault: Fault) -> bool:
-        return self.clients[struck_client(fault, self.knobs)].alive
+        return self.clients[self.case.subject.struck_client(fault)].alive
 
     def _client_crash(self, _: MemberHost, fault: Fault) -> End | None:
         process = self._process_of(fault)

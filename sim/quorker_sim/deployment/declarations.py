@@ -31,13 +31,15 @@ from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.timing import CALL_SECONDS
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.deployments.task_calls import BUILT_IN_TASK, AppRefused, TaskCall
 from quorker_sim.cluster.cases.deployments.values import advice
 from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.deployment.rules import change_by, rules_of
 from quorker_sim.cluster.stories.facts import CALL_HEADER
+from quorker_sim.deployment.rules import change_by, rules_of
 from quorker_sim.world.phrases import listed
 
 Caller: TypeAlias = Callable[[Callable[[], Any]], Any]

@@ -16,10 +16,11 @@ from quorker.admin.declared_schedules import LOCK_PREFIX
 from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
-from quorker_sim.cases.case import FaultKind, Op, OpKind
-from quorker_sim.cluster.cases.deployments.faults import ENDLESS_WAIT_MS
-from quorker_sim.cluster.cases.subjects import LONGEST_WORK_NS
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
+from quorker_sim.cluster.cases.deployments.faults import ENDLESS_WAIT_MS
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
 from quorker_sim.stack_engine.devices import Process

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from quorker_sim.cases.case import FOREVER_NS, Fault, FaultKind, Target
+from quorker_sim.cases.faults import FOREVER_NS, Fault, FaultKind, Target
 from quorker_sim.cluster.cases.deployments.faults import (
     OF_DISKS,
     OF_FREEZES,

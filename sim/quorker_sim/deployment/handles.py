@@ -11,8 +11,8 @@ from quorker.client.enqueueing import fits_one_command
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import Op
 from quorker_sim.cluster.cases.deployments.task_calls import COLLECTED, AppRefused, TaskCall
+from quorker_sim.cluster.cases.operations import Op
 
 NO_HANDLE: Final = "the call that makes its parent or its batch was not acknowledged"
 """Says why a call is skipped."""

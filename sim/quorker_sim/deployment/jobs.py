@@ -25,11 +25,13 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import Fault, Op, OpKind
+from quorker_sim.cases.faults import Fault
+from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.cluster.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
 from quorker_sim.cluster.cases.deployments.rules import Rule
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused, TaskCall
-from quorker_sim.client_requests.recorder import CallRecorder
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, Version, WorkerCrash
 from quorker_sim.deployment.handles import NO_HANDLE, Enqueued, Handles, command_of, needed_by
 from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
@@ -112,7 +114,7 @@ class ScenarioRunner(TaskRunner):
     def _note_unfit(self, grant: JobGrant, failure: Failure) -> None:
         self.workload.unfit.add((self.version.name, grant.task, grant.args))
         if story := self.process.site.trace.story:
-            story.facts.unfit[grant.token] = failure.message
+            facts_of(story).unfit[grant.token] = failure.message
 
     async def _work_in_process(self, grant: JobGrant, seconds: float, *, fails: bool) -> Failure | None:
         """Return the failure of a timeout, or raise `LeaseOver`, as `ChildPool.run` does."""
@@ -121,10 +123,12 @@ class ScenarioRunner(TaskRunner):
             story = self.process.site.trace.story
             if story is not None and self.process.is_paused:
                 own_end = "failed" if fails else "finished"
-                story.facts.process_ends[grant.token] = own_end if reason is KillReason.NONE else reason.value
+                facts_of(story).process_ends[grant.token] = (
+                    own_end if reason is KillReason.NONE else reason.value
+                )
             self.let_go(grant.job_id, grant.token)
             if story is not None and reason is KillReason.LEASE:
-                story.facts.given_up.add(grant.token)
+                facts_of(story).given_up.add(grant.token)
 
         timeout = timeout_seconds(grant)
         reason = await self.processes.run(grant.token, seconds, timeout, on_end)
@@ -169,9 +173,9 @@ class ScenarioClient(RealClient):
         if job.start:
             workload.starts.add(job.start)
         if story := self._process.site.trace.story:
-            story.facts.jobs_of_ops.setdefault(op, []).append(order.ids)
+            facts_of(story).jobs_of_ops.setdefault(op, []).append(order.ids)
             if op.call:
-                story.facts.task_calls[name.encode()] = call.words()
+                facts_of(story).task_calls[name.encode()] = call.words()
         return order, job, seconds
 
     def set_rule(self, rule: Rule) -> None:

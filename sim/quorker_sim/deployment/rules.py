@@ -9,9 +9,10 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ALL_TENANTS
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.tenants.rule_table import GROUP_END
-from quorker_sim.cases.case import Case, OpKind
+from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.deployments.rules import Rule
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_transport.connection import Connection
 

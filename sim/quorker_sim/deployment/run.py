@@ -16,11 +16,14 @@ import trio
 
 from quorker.application import App
 from quorker.values.payload import call_values
-from quorker_sim.cases.case import HOUR_MS, Case
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import HOUR_MS
 from quorker_sim.cluster.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
 from quorker_sim.cluster.cases.deployments.rules import Rule
 from quorker_sim.cluster.cases.deployments.vocabulary import CALL_WORDS, OF_TASKS
 from quorker_sim.cluster.cases.subjects import Deployment, OnStack
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.narration.tasks import wall_words
 from quorker_sim.deployment.declarations import Caller, Declarations, built_in_app, directly, without_sentry
 from quorker_sim.deployment.ending import Ending
 from quorker_sim.deployment.faults import PlannedFault
@@ -39,7 +42,6 @@ from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.stack_engine.troubles import Troubles
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.events import RUN, EventKind
-from quorker_sim.cluster.stories.narration.tasks import wall_words
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.process_ids import ProcessId, member_id
@@ -101,10 +103,10 @@ class DeploymentRun(PhasedRun):
     def _run_with(self, apps: Mapping[str, App], caller: Caller) -> None:
         self._declarations = Declarations(apps, self._case, caller)
         if story := self.site.trace.story:
-            story.facts.is_deployment = True
+            facts_of(story).is_deployment = True
             if self._knobs.app:
-                story.facts.arguments_in = _arguments_in
-            story.facts.about_app = [*self._about_app()] if self._knobs.app else []
+                facts_of(story).arguments_in = _arguments_in
+            facts_of(story).about_app = [*self._about_app()] if self._knobs.app else []
         clock = self.stack.computers[member_id(1)].clock
         with without_sentry(), removed(self._knobs.without, clock), simulated_watchdog_clock():
             super().run()
@@ -113,7 +115,7 @@ class DeploymentRun(PhasedRun):
         if self.site.violation is None:
             self._rewind()
         if self.site.trace.story:
-            self.site.trace.story.facts.about_app += unused(rules_of(self._case), self._clients.starts)
+            facts_of(self.site.trace.story).about_app += unused(rules_of(self._case), self._clients.starts)
             for call in self.site.trace.story.calls:
                 in_words_of_file(call)
 
@@ -272,7 +274,7 @@ class DeploymentRun(PhasedRun):
         self._clients.skip_waiting_calls()
         site.tell(RUN, EventKind.PHASE, words)
         if story is not None:
-            story.facts.surviving_index = surviving_index(stack)
+            facts_of(story).surviving_index = surviving_index(stack)
         of_tasks = ((at, fault) for at, fault in enumerate(site.case.plan) if fault.kind in OF_TASKS)
         site.begun -= {at for at, fault in of_tasks if fault not in self._clients.felt}
         self.on_answer()

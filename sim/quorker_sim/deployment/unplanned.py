@@ -7,8 +7,9 @@ of the simulator does to them. It takes from a fault only its times and whom it 
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from quorker_sim.cases.case import FaultKind, OpKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS, OF_RATES
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.stack import Stack

@@ -27,8 +27,8 @@ from quorker.isolation.effects import STARTING_PROCESS, Effect
 from quorker.isolation.guard import Guard, guarded_frames
 from quorker.isolation.stored_clocks import expect_subject
 from quorker_core.errors import QuorkerError
-from quorker_sim.cases.case import DeploymentKnobs
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
+from quorker_sim.cluster.cases.knobs import DeploymentKnobs
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.units import MS

@@ -6,7 +6,7 @@ from typing import Final, Protocol
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.state_slots import SLOT_NAMES, decode_slot, newest_slot
 from quorker_core.disk.wal import parse_segment_name
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 
 LOG: Final = "wal/"
 

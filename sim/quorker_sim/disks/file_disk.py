@@ -32,12 +32,12 @@ from quorker_core.errors import ConfigurationError, CorruptionError, StorageErro
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
-from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem, Image
-from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState
-from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
+from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cluster.stories.facts import Facts
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState
+from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
+from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.world.kernel import Callback, SimKernel, ignore
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import key, mix

@@ -17,9 +17,9 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, Entry, HardState, SnapshotMeta
-from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.world.crash_states import Image
+from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
+from quorker_sim.world.crash_states import Image
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 from quorker_sim.world.units import SECOND

@@ -19,17 +19,11 @@ from quorker_core.member.replica import Replica
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.wire.records import group_names
-from quorker_sim.cases.case import (
-    Case,
-    ClockKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    Op,
-    OpKind,
-    RaftKnobs,
-    Target,
-)
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld

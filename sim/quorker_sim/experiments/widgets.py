@@ -11,26 +11,20 @@ from quorker_core.optional import installed_by
 from quorker_core.timing import TIMINGS, election_range_ms
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import check_keys
+from quorker_sim.cluster.files.limits import check_keys
 
 with installed_by("quorker[notebooks]"):
-    from quorker_sim.cluster.cases.broken_guarantees import breach_words
-    from quorker_sim.cases.case import (
-        FOREVER_NS,
-        HOUR_NS,
-        Case,
-        Fault,
-        FaultKind,
-        FieldValues,
-        Target,
-        by_time,
-    )
+    from quorker_sim.cases.case import Case, by_time
+    from quorker_sim.cases.fault_table import OF_CLIENTS
+    from quorker_sim.cases.faults import FOREVER_NS, Fault, FaultKind, Target
+    from quorker_sim.cases.fields import HOUR_NS, FieldValues
+    from quorker_sim.cases.report import breach_words
     from quorker_sim.cluster.cases.deployments.faults import OF_DATA, kind_of, planned_ns, usual_side
     from quorker_sim.cluster.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
     from quorker_sim.cluster.cases.deployments.vocabulary import WORDS
-    from quorker_sim.cases.fault_table import OF_CLIENTS
     from quorker_sim.experiments.experiment import Run, recorded_run
-    from quorker_sim.scenario_files.scenario import Found, Scenario, is_saved_failure
+    from quorker_sim.scenario_files.heading import Found
+    from quorker_sim.scenario_files.scenario import Scenario, is_saved_failure
     from quorker_sim.scenario_files.untested import misses
     from quorker_sim.stories.diagram import page_of
     from quorker_sim.stories.pictures.canvas import Picture

@@ -10,9 +10,11 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
-from quorker_sim.cases.case import DRAW_MAX, Case, Fault, TimedT, Trap
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.scenario_files.limits import is_meaningful
+from quorker_sim.cases.faults import Fault, Trap
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.scenario_files.formats import is_meaningful
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -29,9 +31,8 @@ def nearby(case: Case, number: int) -> Case:
     varied = _with_other_gaps(case if number % 2 else reseeded, draw, DELAYS_MS[place] * MS)
     if turn % 2:
         plan = tuple(_at_another_step(fault, draw) if fault.waits else fault for fault in varied.plan)
-        varied = varied.changed(
-            plan=plan, traps=tuple(_at_another_step(trap, draw) for trap in case.subject.traps)
-        )
+        traps = tuple(_at_another_step(trap, draw) for trap in case.traps)
+        varied = replace(varied, plan=plan, traps=traps)
     # Without a delay, a case with few faults has few variants.
     known = [case, nearby(case, len(DELAYS_MS))] if turn > 1 and not place else [case]
     return varied if varied not in known and is_meaningful(varied) else reseeded
@@ -43,7 +44,7 @@ def _at_another_step[CountedT: (Fault, Trap)](item: CountedT, draw: Stream) -> C
 
 def _with_other_gaps(case: Case, draw: Stream, most_ns: int) -> Case:
     """Return the case with most gaps between its instants longer, and a few shorter."""
-    starts = (item.at_ns for items in (case.plan, case.subject.ops, case.subject.custom) for item in items)
+    starts = (*(fault.at_ns for fault in case.plan), *case.subject.request_times())
     instants = sorted({case.chaos_ns, *starts, *map(_end_of, case.plan)})
     moved = {instants[0]: instants[0]}
     for before, instant in pairwise(instants):
@@ -53,18 +54,12 @@ def _with_other_gaps(case: Case, draw: Stream, most_ns: int) -> Case:
             moved[before] + gap_ns + (change_ns if draw.below(5) else -min(change_ns, gap_ns // 2))
         )
 
-    def shifted(item: TimedT) -> TimedT:
-        return replace(item, at_ns=moved[item.at_ns])
-
     plan = (
-        replace(each, for_ns=moved[_end_of(each)] - moved[each.at_ns] or each.for_ns) for each in case.plan
+        replace(each, at_ns=moved[each.at_ns], for_ns=moved[_end_of(each)] - moved[each.at_ns] or each.for_ns)
+        for each in case.plan
     )
-    return case.changed(
-        chaos_ns=moved[case.chaos_ns] + most_ns,
-        plan=tuple(map(shifted, plan)),
-        ops=tuple(map(shifted, case.subject.ops)),
-        custom=tuple(map(shifted, case.subject.custom)),
-    )
+    subject = case.subject.retimed(moved.__getitem__)
+    return replace(case, subject=subject, chaos_ns=moved[case.chaos_ns] + most_ns, plan=tuple(plan))
 
 
 def _end_of(fault: Fault) -> int:

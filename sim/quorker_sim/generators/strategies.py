@@ -10,23 +10,12 @@ from functools import cache
 from typing import Final
 
 from quorker_core.optional import installed_by
-from quorker_sim.cases.case import (
-    Case,
-    CustomStep,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Step,
-    Target,
-    by_time,
-)
-from quorker_sim.cases.fault_rules import DAMAGE, UNNOTICED, without_idle_faults
-from quorker_sim.cases.fault_table import On, kinds_on, rule_of
-from quorker_sim.cluster.cases.lease_situations import MOMENTS
-from quorker_sim.cluster.cases.subjects import UsersSimulation
-from quorker_sim.cluster.generators import on_stack as real_stack
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import MOMENTS, rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
+from quorker_sim.cases.subjects import CustomStep, UsersSimulation
 from quorker_sim.world.units import MS
 
 with installed_by("quorker[sim]"):
@@ -35,26 +24,6 @@ with installed_by("quorker[sim]"):
 SEED_MAX: Final = 15
 FAULTS_MAX: Final = 12
 STEPS_MAX: Final = 16
-KEPT: Final = (
-    "voters",
-    "simulation",
-    "resets_clocks",
-    "monotonic_restarts",
-    "waits_for_servers",
-    "counts_calls",
-    "loses_commits",
-)
-
-
-@cache
-def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = False) -> tuple[FaultKind, ...]:
-    """Return the kinds of faults that can affect a case with these features. A case with spare
-    nodes can change its membership, so it gets no disk damage."""
-    missing = {"clients": not jobs, "wall clocks": not jobs, "files": not files}
-    beside = {kind for kind in FaultKind if missing.get(rule_of(kind).of)}
-    beside |= DAMAGE if spares else set()
-    beside |= {*UNNOTICED} if steady else set()
-    return tuple(kind for kind in kinds_on(On.FAST) if kind not in beside)
 
 
 @st.composite
@@ -62,39 +31,32 @@ def custom_cases(
     draw: st.DrawFn,
     like: Case[UsersSimulation],
     counts: Mapping[str, int],
-    kinds: tuple[FaultKind, ...] | None,
+    kinds: tuple[FaultKind, ...],
     *,
     has_steps: bool = False,
-) -> Case:
+) -> Case[UsersSimulation]:
     """Draw a case with the simulation, the members and the duration of the case `like`. `counts`
     has the most steps that each workload and custom fault may get. `kinds` lists the built-in
-    faults to use, or is None for all. With `has_steps`, a crash may wait for a step."""
+    faults to use. With `has_steps`, a crash may wait for a step."""
     chaos_ms = like.chaos_ns // MS
-    jobs = JobsKnobs()
-    if kinds is None:
-        kinds = (
-            (*real_stack.FAULTS, *real_stack.AROUND_CLIENTS)
-            if like.subject.has_production_code
-            else kinds_of_faults(jobs=True, files=False, spares=0)
-        )
-        kinds = tuple(kind for kind in kinds if kind not in (FaultKind.UPGRADE, FaultKind.DOWNGRADE))
-    clients = st.integers(1, jobs.clients)
+    subject = like.subject.with_usual_settings()
+    clients = st.integers(1, subject.clients)
     numbers = st.integers(0, (1 << 16) - 1)
     steps: list[CustomStep] = []
     for name, most in counts.items():
         step = st.builds(CustomStep, instants(chaos_ms), st.just(name), clients, numbers)
         steps += draw(st.lists(step, max_size=most))
-    lasting = st.builds(_lasting, faults(kinds, like.subject.voters, chaos_ms), _long_durations(chaos_ms))
+    lasting = st.builds(_lasting, faults(kinds, subject.node_count, chaos_ms), _long_durations(chaos_ms))
     if has_steps:
         lasting = st.builds(_at_step, lasting, st.just(0) | st.integers(1, STEPS_MAX))
-    settings = {name: value for name in KEPT if (value := like.value_of(name))}
     case = replace(
         like,
-        subject=type(like.subject)(**settings, custom=by_time(steps)),
+        subject=replace(subject, custom=by_time(steps)),
         seed=draw(st.integers(0, SEED_MAX)),
         network=NetworkKnobs(outlive_ppm=like.network.outlive_ppm),
         disk=DiskKnobs(files=any(rule_of(kind).of == "files" for kind in kinds)),
         clocks=(),
+        traps=(),
         plan=by_time(draw(st.lists(lasting, max_size=FAULTS_MAX))) if kinds else (),
     )
     return without_idle_faults(case)

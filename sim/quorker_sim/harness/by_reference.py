@@ -3,7 +3,8 @@
 from typing import Protocol, runtime_checkable
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case, UsersCase
+from quorker_sim.cases.report import RunReport
 from quorker_sim.scenario_files.simulation_files import import_variable
 from quorker_sim.stories.trace import Trace
 
@@ -15,7 +16,7 @@ class RunsCases(Protocol):
     def report(self, case: Case, trace: Trace) -> RunReport: ...
 
 
-def report_of_simulation(case: Case, trace: Trace) -> RunReport:
+def report_of_simulation(case: UsersCase, trace: Trace) -> RunReport:
     """Import the simulation that a case names, and let it run the case."""
     simulation = import_variable(case.subject.simulation)
     if not isinstance(simulation, RunsCases):

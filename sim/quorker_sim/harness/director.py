@@ -13,7 +13,7 @@ from simpy.events import Condition, ProcessGenerator
 
 from quorker_core.errors import InvalidInput
 from quorker_core.signatures import signature_of
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.harness.base_classes import CustomFault, Oracle, Workload
 from quorker_sim.harness.evidence import Demands
 from quorker_sim.harness.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster

@@ -5,9 +5,11 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
-from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, Target, TimedT, by_time
-from quorker_sim.cases.fault_rules import length_of, struck_client
+from quorker_sim.cases.case import UsersCase, by_time, with_custom
+from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 
@@ -25,16 +27,17 @@ LONG_SECONDS: Final = (6, 12, 12, 6)
 OF_LONG_RUNS: Final = (K.ISOLATE, K.PAUSE, K.ISOLATE, K.CRASH)
 
 
-def stretched(case: Case, duration_ns: int) -> Case:
+def stretched(case: UsersCase, duration_ns: int) -> UsersCase:
     """Return the case with this duration, over which its faults and operations are spread."""
 
-    def spread(items: tuple[TimedT, ...]) -> tuple[TimedT, ...]:
-        return tuple(replace(each, at_ns=each.at_ns * duration_ns // case.chaos_ns) for each in items)
+    def spread(at_ns: int) -> int:
+        return at_ns * duration_ns // case.chaos_ns
 
-    return case.changed(chaos_ns=duration_ns, plan=spread(case.plan), ops=spread(case.subject.ops))
+    plan = tuple(replace(fault, at_ns=spread(fault.at_ns)) for fault in case.plan)
+    return replace(case, subject=case.subject.retimed(spread), chaos_ns=duration_ns, plan=plan)
 
 
-def with_long_faults(case: Case) -> Case:
+def with_long_faults(case: UsersCase) -> UsersCase:
     """Let a third of the faults last from a twentieth to half of the duration. The others stay
     short, because a quick restart finds other bugs than a long outage."""
     draw = Stream(case.seed, "long faults")
@@ -46,7 +49,7 @@ def with_long_faults(case: Case) -> Case:
     return replace(case, plan=tuple(plan))
 
 
-def with_outage(case: Case) -> Case:
+def with_outage(case: UsersCase) -> UsersCase:
     """In every fourth seed, move a third of the requests into a quiet period after the last fault,
     where they show whether the programs have recovered. In every eighth seed, one fault first lasts
     long enough for timeouts and heartbeats to act. Few seeds have that, so the lengths take
@@ -65,10 +68,10 @@ def with_outage(case: Case) -> Case:
         step if draw.below(3) else replace(step, at_ns=end_ns + draw.below(QUIET_NS // MS) * MS)
         for step in case.subject.custom
     )
-    return case.changed(chaos_ns=end_ns + QUIET_NS, plan=tuple(plan), custom=by_time(steps))
+    return replace(with_custom(case, by_time(steps)), chaos_ns=end_ns + QUIET_NS, plan=tuple(plan))
 
 
-def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
+def with_long_run(case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase | None:
     """Return the case with an outage that outlasts timeouts of several seconds, and with requests
     before, during and after it. Return None for most seeds.
 
@@ -91,10 +94,10 @@ def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
         outage = Fault(at_ns, choices[turn % len(choices)], outage_ns, node=draw.choice(case.nodes))
         plan.append(replace(outage, target=Target.BUSIEST, node=1) if (turn + 1) % 3 else outage)
         steps = _around(outage, case, draw) if outage.kind is K.ISOLATE else steps
-    return case.changed(plan=by_time(plan), custom=by_time(steps))
+    return replace(with_custom(case, by_time(steps)), plan=by_time(plan))
 
 
-def _around(outage: Fault, case: Case, draw: Stream) -> Iterator[CustomStep]:
+def _around(outage: Fault, case: UsersCase, draw: Stream) -> Iterator[CustomStep]:
     """Yield the requests, most of them before the outage and at both its ends. What the outage
     loses first is then as old as possible when the last ones come."""
     begin_ns, end_ns = outage.at_ns, outage.at_ns + outage.for_ns
@@ -105,19 +108,17 @@ def _around(outage: Fault, case: Case, draw: Stream) -> Iterator[CustomStep]:
         yield replace(step, at_ns=draw.between(since_ns // MS, until_ns // MS - 1) * MS)
 
 
-def within_duration(case: Case) -> Case:
+def within_duration(case: UsersCase) -> UsersCase:
     """Shorten the faults that would outlast the duration even if their step came at once."""
     plan = (replace(fault, for_ns=min(fault.for_ns, case.chaos_ns - fault.at_ns)) for fault in case.plan)
     return replace(case, plan=tuple(plan))
 
 
-def as_it_happens(case: Case) -> Case:
+def as_it_happens(case: UsersCase) -> UsersCase:
     """Return the case with the true length and the client of each fault, for people who read it."""
 
     def explicit(fault: Fault) -> Fault:
-        client = (
-            struck_client(fault, case.subject.jobs) if case.subject.jobs and fault.kind in OF_CLIENTS else 0
-        )
+        client = case.subject.struck_client(fault) if fault.kind in OF_CLIENTS else 0
         return replace(fault, for_ns=length_of(fault, case), client=client)
 
     return replace(case, plan=tuple(fault if fault.waits else explicit(fault) for fault in case.plan))

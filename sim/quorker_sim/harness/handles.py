@@ -6,24 +6,24 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Literal, TypeAlias, cast
+from typing import Final, Literal, Protocol, TypeAlias, cast
 
 import simpy
 
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
-from quorker_core.member.state_machine import StateMachine
 from quorker_core.packing import UserValue
-from quorker_sim.cases.case import Case, Fault
+from quorker_sim.cases.case import UsersCase
+from quorker_sim.cases.faults import Fault
 from quorker_sim.harness.evidence import Evidence
 from quorker_sim.harness.injection import Duration, Injection
-from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, RUN, Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.story import Story
-from quorker_sim.cluster.stories.words import format_value
+from quorker_sim.stories.words import format_value
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.units import MS
+lazy from quorker_core.member.state_machine import StateMachine
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
@@ -148,6 +148,16 @@ def _outcome_words(call: ClientCall) -> str:
     )
 
 
+class Repeatable(Protocol):
+    """Describes a record of calls that another process can repeat."""
+
+    def packed(self) -> tuple[object, ...]:
+        """Return MODULE:NAME of a function, and then its arguments, which msgpack can encode. The
+        function repeats the calls, and describes the first difference, or returns "". The tuple is
+        empty if the calls cannot be repeated."""
+        ...
+
+
 class SimulatedCluster(ABC):
     """Gives access to one run. Every workload, oracle and fault has it as `self.cluster`."""
 
@@ -158,7 +168,7 @@ class SimulatedCluster(ABC):
     history: list[ClientCall]
     """All calls so far, in the order in which they began."""
 
-    def __init__(self, case: Case, env: SimKernel, story: Story | None) -> None:
+    def __init__(self, case: UsersCase, env: SimKernel, story: Story | None) -> None:
         self.case = case
         self.env = env
         self.history = []
@@ -170,7 +180,7 @@ class SimulatedCluster(ABC):
         self.is_checking = False  # whether the `check` methods have begun
         self.calls_before_checks = 0
         self.faults_end_ns: int | None = None  # of the faults that have begun
-        self.journal: Journal | None = None
+        self.journal: Repeatable | None = None
         self.undecided = 0  # how many oracles have reached no verdict
         self.evidence = Evidence()
         self.resolve: Callable[[Fault], Fault]

@@ -7,13 +7,14 @@ from math import isfinite
 from typing import SupportsFloat, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_table import KINDS, OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cases.units import FRACTION, BadValue, Table, duration_ns
 from quorker_sim.harness.evidence import Demands
-from quorker_sim.scenario_files.case_codec import as_toml, from_table
+from quorker_sim.scenario_files.case_codec import CODEC, as_toml
 from quorker_sim.scenario_files.doubtful_cases import doubts_of_amount
-from quorker_sim.scenario_files.limits import check_fault
+from quorker_sim.scenario_files.formats import check_fault
 from quorker_sim.world.units import MS, SECOND
 
 Duration: TypeAlias = float | str | timedelta
@@ -64,7 +65,7 @@ class Injection:
         table = {"kind": self._kind.value, "at": "0s", "for": f"{for_ns}ns", "peer": as_toml(peer or 0)}
         table |= self._target() | self._step | {"amount": self._amount(as_toml(amount))}
         case = self._case
-        fault = resolve(from_table(Fault, table, self.call))
+        fault = resolve(CODEC.from_table(Fault, table, self.call))
         if rule_of(self._kind).of == "losses":  # Whether the disks have files depends on the seed.
             case = replace(case, disk=replace(case.disk, files=False))
         if rule_of(self._kind).of == "files" and not (case.disk.files or fault.host):

@@ -21,10 +21,12 @@ from typing import Final, Protocol, TypeAlias
 
 from simpy.events import ProcessGenerator
 
-from quorker_sim.cases.case import DURATION_MAX_NS, MANY, Fault, FaultKind, RunReport, by_time
+from quorker_sim.cases.case import by_time
 from quorker_sim.cases.fault_rules import PAUSE_ENDED, length_of
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cluster.cases.subjects import UsersSimulation
+from quorker_sim.cases.faults import DURATION_MAX_NS, Fault, FaultKind
+from quorker_sim.cases.fields import MANY
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cases.units import duration_text
 from quorker_sim.harness.director import Director, Part
 from quorker_sim.harness.evidence import cause_of
@@ -47,12 +49,21 @@ Resolve: TypeAlias = Callable[[Fault], Fault]
 class Stage(Protocol):
     """Describes what the timeline needs from an engine."""
 
+    starts_cold: bool
+    """Whether a run with `cold_start` begins its setup without waiting until the world is ready."""
+    write_failure: str
+    """The situation that the engine notes when a write fails."""
+
+    def is_undisturbed(self) -> bool:
+        """Return whether nothing but faults and requests can disturb the chaos phase."""
+        ...
+
     def unready(self) -> str:
         """Return what the setup must still wait for, or ""."""
         ...
 
     def begin_chaos(self) -> None:
-        """Give the world the troubles and the operations of the case, other than its faults."""
+        """Give the world the bad devices and the operations of the case, other than its faults."""
 
     def begin_fault(self, fault: Fault, position: int | None) -> None:
         """Begin a fault now, and end it after its duration. `position` is its place in the plan."""
@@ -72,7 +83,7 @@ class Timeline:
         self.director = Director(parts, cluster)
         self._stage = stage
         self._env = cluster.env
-        self._case = cluster.case.of(UsersSimulation)
+        self._case = cluster.case
         self._plan = [*map(resolve, cluster.case.plan)]
         self._origin_ns: int | None = None  # the end of the setup
         self.steps = StepFaults(self._on_step_fault)
@@ -87,7 +98,7 @@ class Timeline:
 
     def run(self) -> ProcessGenerator:
         calm_ns = self._case.calm_ns
-        if self._case.subject.has_production_code or not self._case.subject.cold_start:
+        if not (self._case.subject.cold_start and self._stage.starts_cold):
             yield from self.wait_for(self._stage.unready, "no fault has struck")
         yield from self._hooks("setup", self.director.setup(), max(calm_ns, SETUP_NS))
         first = len(self.cluster.history)
@@ -198,13 +209,12 @@ class Timeline:
         for what, count in report.sometimes.items():
             if what.startswith("fault "):
                 evidence.struck[what.removeprefix("fault ")] = count
-        # These faults wait for a call that may never come. Fast members note both failures alike.
-        of_writes = "write failed" if self._case.subject.has_production_code else "fsync failed"
-        for kind, failure in (("fsync-error", "fsync failed"), ("file-error", of_writes)):
+        # These faults wait for a call that may never come.
+        for kind, failure in (("fsync-error", "fsync failed"), ("file-error", self._stage.write_failure)):
             evidence.struck[kind] = min(evidence.struck[kind], report.sometimes.get(failure, 0))
         evidence.struck = +evidence.struck
         # Drawn faults may get in the way of an injected one, so a single such run proves nothing.
-        is_drawn = self._plan or self._case.subject.traps or self._has_drawn_injection
+        is_drawn = self._plan or self._case.traps or self._has_drawn_injection
         demands = evidence.proofs if is_drawn else evidence.orders
         for fault in self.injected:
             has_struck = (fault, None) in self.steps.struck if fault.waits else fault.kind in evidence.struck
@@ -225,13 +235,12 @@ class Timeline:
         ), self.cluster
 
     def _is_early(self) -> bool:
-        """Return whether nothing has acted yet that shrinking could remove. After the setup, that
-        is only known of the real stack, because the other engines lose messages at once."""
+        """Return whether nothing has acted yet that shrinking could remove."""
         case = self._case
         if self._origin_ns is None:
             return not case.subject.cold_start
         has_acted = self.director.has_begun or self.cluster.faults_end_ns is not None
-        return case.subject.has_production_code and self._takes_faults and not (has_acted or case.subject.ops)
+        return self._stage.is_undisturbed() and self._takes_faults and not has_acted
 
     def _with_step_faults(self, report: RunReport) -> RunReport:
         """Add the faults that have struck at steps, which the engine has not counted."""

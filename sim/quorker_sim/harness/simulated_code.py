@@ -9,16 +9,21 @@ from typing import Final, Self
 from quorker.isolation.effects import NOTHING_REAL, AllowedReal
 from quorker.isolation.error_rule import ExpectedError
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, RunReport, Step, Target, by_time
+from quorker_sim.cases.case import Case, UsersCase, by_time
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cases.fault_rules import steps_of, why_unaimed, without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
-from quorker_sim.cluster.generators.faults import draw_fault
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.subjects import SimulationOfHosts
+from quorker_sim.generators.world import draw_fault
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import within_duration
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.sparing import Sparing
 from quorker_sim.harness.step_drawing import in_bursts
-from quorker_sim.scenario_files.limits import check_fault
+from quorker_sim.scenario_files.formats import check_fault
+from quorker_sim.scenario_files.limits import ONLY_OF_HOSTS
 from quorker_sim.stories.outline import outline
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
@@ -34,14 +39,14 @@ class SimulatedCode(ABC):
     """Draws and runs the cases of one kind of code: a state machine, an App, `Hosts` or
     `Programs`."""
 
-    faults: Sequence[FaultKind] | None = None
-    """The kinds of faults that seeds draw by default, or None for all that members have."""
+    faults: Sequence[FaultKind]
+    """The kinds of faults that Hypothesis draws by default."""
+    regression_seeds = 100
+    """The number of further seeds with which a saved failure is checked by default."""
     is_repeated = False
     """Whether a search repeats some runs, to see that they are deterministic."""
     has_outages = False
     """Whether some default seeds are longer, for a long outage or for requests after the faults."""
-    can_restart_clocks = False
-    """Whether a case may have `monotonic_restarts`."""
     roles: Sequence[str] = (Target.LEADER, Target.FOLLOWER)
     """The words that choose a member by its role."""
     steps: Sequence[Step] = ()
@@ -54,22 +59,33 @@ class SimulatedCode(ABC):
     """The real servers and files that the `Simulation` lets the code use."""
 
     def declaring(self, expected_errors: tuple[ExpectedError, ...], allow_real: AllowedReal) -> Self:
-        """Return a copy with the options of one `Simulation`, as several may share a subject."""
-        subject = copy(self)
-        subject.expected_errors = expected_errors
-        subject.allow_real = allow_real
-        return subject
+        """Return a copy with the options of one `Simulation`, as several may share the code."""
+        code = copy(self)
+        code.expected_errors = expected_errors
+        code.allow_real = allow_real
+        return code
 
     @abstractmethod
-    def case(self, seed: int, members: int) -> Case:
+    def case(self, seed: int, members: int) -> UsersCase:
         """Return the settings and built-in faults that a seed draws."""
 
-    def prepare(self, case: Case) -> None:  # noqa: B027
+    def check(self, case: UsersCase) -> None:
+        """Raise `InvalidInput` if the case is one of another kind of code."""
+        if isinstance(case.subject, SimulationOfHosts):
+            raise InvalidInput(ONLY_OF_HOSTS.format("hosts"))
+        if case.subject.monotonic_restarts:
+            raise InvalidInput(ONLY_OF_HOSTS.format("monotonic_restarts"))
+
+    def may_shrink(self, case: Case, smaller: Case) -> bool:
+        """Return whether shrinking may try this variant of a case."""
+        return self.sparing(smaller) == smaller
+
+    def prepare(self, case: UsersCase) -> None:  # noqa: B027
         """Set up what `run` needs. This may take any time, and never counts as a stalled run."""
 
     @abstractmethod
     def run(
-        self, case: Case, trace: Trace, parts: Mapping[str, Part]
+        self, case: UsersCase, trace: Trace, parts: Mapping[str, Part]
     ) -> tuple[RunReport, SimulatedCluster]: ...
 
     def require(self, fault: Fault) -> None:
@@ -115,11 +131,11 @@ class SimulatedCode(ABC):
         """Return how many of a workload's requests a gentle seed has."""
         return most
 
-    def gentle(self, case: Case) -> Case:
+    def gentle(self, case: UsersCase) -> UsersCase:
         """Return a case that has its requests with few faults, or with none."""
         return case
 
-    def undisturbed(self, case: Case) -> Case:
+    def undisturbed(self, case: UsersCase) -> UsersCase:
         """Return the case for a survey of steps, which has no fault, and overlapping requests."""
         network = replace(case.network, median_ns=min(case.network.median_ns, MS))
         return in_bursts(_with_chosen_faults(replace(case, network=network), ()), longest=2)
@@ -128,7 +144,7 @@ class SimulatedCode(ABC):
         """Return the kind of fault that this seed of a default search sweeps over long requests."""
         return None
 
-    def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+    def with_faults(self, case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
         """Add the faults at fixed times to a case that has its requests. `kinds` limits them."""
         for fault in (Fault(0, kind, 0) for kind in kinds or ()):
             if fault.waits:
@@ -136,13 +152,13 @@ class SimulatedCode(ABC):
         kinds = at_fixed_times(kinds)
         return _with_aimed_faults(case if kinds is None else _with_chosen_faults(case, kinds), kinds)
 
-    def intensified(self, case: Case, kinds: Sequence[FaultKind] | None, duration_ns: int) -> Case:
+    def intensified(self, case: UsersCase, kinds: Sequence[FaultKind] | None, duration_ns: int) -> UsersCase:
         """Return the complete case of a seed with its storm or its faults at steps, if this code
         has them. `duration_ns` is 0 unless the user has chosen it."""
         case = self._intensified(case, kinds, duration_ns)
         return within_duration(case) if duration_ns and self.steps else case
 
-    def _intensified(self, case: Case, kinds: Sequence[FaultKind] | None, duration_ns: int) -> Case:
+    def _intensified(self, case: UsersCase, kinds: Sequence[FaultKind] | None, duration_ns: int) -> UsersCase:
         return case
 
 
@@ -151,14 +167,14 @@ def at_fixed_times(kinds: Sequence[FaultKind] | None) -> Sequence[FaultKind] | N
     return kinds and [kind for kind in kinds if not Fault(0, kind, 0).waits]
 
 
-def _with_chosen_faults(case: Case, kinds: Sequence[FaultKind]) -> Case:
+def _with_chosen_faults(case: UsersCase, kinds: Sequence[FaultKind]) -> UsersCase:
     """Return the case with a healthy network, true clocks, and faults of the chosen kinds."""
     draw = Stream(case.seed, "chosen faults")
     count = draw.between(1, FAULTS_MAX) if kinds else 0
-    case = case.changed(
+    case = replace(
+        case,
+        subject=case.subject.without_changes(),
         traps=(),
-        ops=(),
-        spares=0,
         clocks=(),
         network=NetworkKnobs(latency=case.network.latency, median_ns=case.network.median_ns),
         disk=replace(case.disk, files=case.disk.files or any(rule_of(each).of == "files" for each in kinds)),
@@ -170,7 +186,7 @@ def _with_chosen_faults(case: Case, kinds: Sequence[FaultKind]) -> Case:
     return case
 
 
-def _with_aimed_faults(case: Case, chosen: Sequence[FaultKind] | None) -> Case:
+def _with_aimed_faults(case: UsersCase, chosen: Sequence[FaultKind] | None) -> UsersCase:
     """Add up to two faults that strike the leader while a request is under way. Faults at random
     times seldom hit a request."""
     draw = Stream(case.seed, "aimed faults")

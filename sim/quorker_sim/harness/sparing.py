@@ -9,10 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_NO_MEMBER, OF_PAIRS
 from quorker_sim.cases.fault_targets import peer_of
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.subjects import Subject
 from quorker_sim.world.randomness import key
 
 
@@ -31,7 +34,7 @@ class Sparing:
     names: Sequence[str] = ()  # of all hosts, if they have names
     has_members: bool = False  # whether the nodes of a case are quorker's members, and not the hosts
 
-    def __call__(self, case: Case) -> Case:
+    def __call__[S: Subject](self, case: Case[S]) -> Case[S]:
         if not self.spared:
             return case
         count = len(self.names) or len(case.nodes)

@@ -16,9 +16,10 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
+from quorker_sim.cases.case import UsersCase
 from quorker_sim.cases.fault_rules import CALL_STEPS, steps_of
 from quorker_sim.cases.fault_words import FaultStart, describe_step_fault
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
 from quorker_sim.harness.step_log import Spot, StepLog, Taken, identity_of
 
 OF_LINKS: Final = (FaultKind.HOLD, FaultKind.CONNECTION_RESET)
@@ -141,7 +142,7 @@ class StepFaults:
         """Return the identities of the steps at which a fault like those of this run can strike."""
         return {identity for _, (_, identity) in self.counted_by(*self._added)}
 
-    def recounted(self, case: Case, origin_ns: int) -> Iterator[Fault]:
+    def recounted(self, case: UsersCase, origin_ns: int) -> Iterator[Fault]:
         """Yield the plan without the faults that waited in vain. The others count from the last
         request before they struck, so that they do not need the steps of earlier requests. A
         pause counts only in the function in which it struck, so it needs no step of other code."""

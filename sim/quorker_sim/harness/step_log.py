@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Final, TypeAlias
 
-from quorker_sim.cases.case import Step
+from quorker_sim.cases.faults import Step
 from quorker_sim.harness.tracebacks import FOLDERS
-from quorker_sim.stack_engine.threads import acting_frame
+from quorker_sim.world.acting_frame import acting_frame
 
 LOOPS: Final = frozenset({"SimKernel.finish", "SimKernel.step", "unrolled_run"})  # of `Hosts`, and of trio
 NUMBERS: Final = {step: number for number, step in enumerate(Step)}

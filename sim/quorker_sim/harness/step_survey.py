@@ -14,7 +14,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 from unittest.mock import patch
 
-from quorker_sim.cases.case import DURATION_MAX_NS, MANY, Case, Fault, FaultKind, Step, Target
+from quorker_sim.cases.case import UsersCase
+from quorker_sim.cases.faults import DURATION_MAX_NS, Fault, FaultKind, Step, Target
+from quorker_sim.cases.fields import MANY
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.step_log import Taken
 from quorker_sim.world.kernel import ignore
@@ -34,7 +36,7 @@ class Aim:
     since_ns: int = 0  # A cancellation must begin then, so that it spares the earlier calls.
 
 
-def with_probes(case: Case, steps: Sequence[Step], kinds: Sequence[FaultKind] | None) -> Case:
+def with_probes(case: UsersCase, steps: Sequence[Step], kinds: Sequence[FaultKind] | None) -> UsersCase:
     """Return the case of a survey, for code with these steps and for the user's kinds of faults. It
     lasts longer than the seeds, so that the work which its last request leaves behind can end."""
     chaos_ns = min(case.chaos_ns * 3 // 2, DURATION_MAX_NS)

@@ -21,10 +21,12 @@ from itertools import count
 from math import ceil, gcd
 from typing import Final
 
-from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target
+from quorker_sim.cases.case import UsersCase, with_plan
+from quorker_sim.cases.faults import DURATION_MAX_NS, Fault, FaultKind, Step, Target
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.harness.durations import QUIET_EVERY, within_duration
 from quorker_sim.harness.simulated_code import SimulatedCode
-from quorker_sim.harness.step_drawing import STRUCK_MAX, with_added
+from quorker_sim.harness.step_drawing import STRUCK_MAX
 from quorker_sim.harness.step_survey import LEAD_NS, Aim, Survey
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
@@ -58,19 +60,19 @@ class Sweeps:
 
     def __init__(
         self,
-        subject: SimulatedCode,
+        code: SimulatedCode,
         kinds: Sequence[FaultKind] | None,
         workloads: dict[str, int],
         survey: Callable[[int], Survey],
     ) -> None:
-        self._order = [_swept_kind(seed, subject, kinds) for seed in range(PERIOD)]
-        self._takes_holds = [kinds is None and _takes_holds(seed, subject) for seed in range(PERIOD)]
+        self._order = [_swept_kind(seed, code, kinds) for seed in range(PERIOD)]
+        self._takes_holds = [kinds is None and _takes_holds(seed, code) for seed in range(PERIOD)]
         self._workloads = workloads
         self._requests = min(max(1, sum(workloads.values()) // 4), WIDTH)  # that one seed sweeps
         self._run_survey = survey
         self._surveys: dict[int, Survey] = {}
 
-    def aimed(self, case: Case, *, may_last_longer: bool) -> Case:
+    def aimed(self, case: UsersCase, *, may_last_longer: bool) -> UsersCase:
         """Return the drawn case of a seed with its faults at all steps."""
         if case.seed % PERIOD < FIRST_AIMED or not any(self._workloads.values()):
             return case
@@ -80,7 +82,7 @@ class Sweeps:
         plan = tuple(fault for fault in aimed.plan if fault.at_ns <= case.chaos_ns)
         return within_duration(replace(aimed, chaos_ns=case.chaos_ns, plan=plan))
 
-    def _sweeping(self, case: Case) -> Case | None:
+    def _sweeping(self, case: UsersCase) -> UsersCase | None:
         """Return the case with its sweep, or None if it has none or the requests are short."""
         laps, place = divmod(case.seed, PERIOD)
         if (kind := self._order[place]) is None:
@@ -92,7 +94,7 @@ class Sweeps:
         chosen = _in_turn(aims, turn, self._width(kind, aims))
         return _swept(_on_network_of(survey, case), kind, chosen, self._workloads)
 
-    def _scattered(self, case: Case) -> Case:
+    def _scattered(self, case: UsersCase) -> UsersCase:
         draw = Stream(case.seed, "far steps")
         case = replace(case, plan=tuple(self._moved(fault, case.seed, draw) for fault in case.plan))
         return self._with_short_holds(case, draw) if self._takes_holds[case.seed % PERIOD] else case
@@ -111,7 +113,7 @@ class Sweeps:
             return width
         return max(width, min(ceil(len(aims) / TURNS), _bearable(aims)))
 
-    def _with_short_holds(self, case: Case, draw: Stream) -> Case:
+    def _with_short_holds(self, case: UsersCase, draw: Stream) -> UsersCase:
         """Add as many holds as a call can bear, if a sweep has more holds than requests."""
         aims = self._survey(case.seed).aims(_like(K.HOLD))
         if not aims or self._width(K.HOLD, aims) <= self._requests:
@@ -130,22 +132,22 @@ class Sweeps:
         return replace(fault, nth=draw.between(1, steps)) if steps > near else fault
 
 
-def _swept_kind(seed: int, subject: SimulatedCode, kinds: Sequence[FaultKind] | None) -> FaultKind | None:
+def _swept_kind(seed: int, code: SimulatedCode, kinds: Sequence[FaultKind] | None) -> FaultKind | None:
     """The kinds that the user has named take turns in every second seed. If some of them cannot be
     swept, that is every fourth seed."""
     if seed < FIRST_AIMED:
         return None
     if kinds is None:
-        return subject.swept_kind(seed)
+        return code.swept_kind(seed)
     named = [kind for kind in NEAR if kind in kinds]
     turn, rest = divmod(seed, 2 if {*named} == {*kinds} else 4)
     return named[turn % len(named)] if named and rest == 1 else None
 
 
-def _takes_holds(seed: int, subject: SimulatedCode) -> bool:
+def _takes_holds(seed: int, code: SimulatedCode) -> bool:
     """Only a search that begins gently has harsh seeds, so the storms of `Hosts` keep their timing.
     No fault may wait in a seed that ends with a quiet period."""
-    return subject.is_gentle(0) and not subject.is_gentle(seed) and (seed + 1) % QUIET_EVERY > 0
+    return code.is_gentle(0) and not code.is_gentle(seed) and (seed + 1) % QUIET_EVERY > 0
 
 
 def _bearable(aims: Sequence[Aim]) -> int:
@@ -166,12 +168,12 @@ def _like(kind: FaultKind) -> Fault:
     return Fault(0, kind, 0, Target.ALL, step=Step.NONE if kind is K.HOLD else Step.ANY)
 
 
-def _on_network_of(survey: Survey, case: Case) -> Case:
+def _on_network_of(survey: Survey, case: UsersCase) -> UsersCase:
     network = replace(case.network, latency=survey.network.latency, median_ns=survey.network.median_ns)
-    return case.changed(network=network, traps=())
+    return replace(case, network=network, traps=())
 
 
-def _swept(case: Case, kind: FaultKind, aims: Sequence[Aim], workloads: Collection[str]) -> Case:
+def _swept(case: UsersCase, kind: FaultKind, aims: Sequence[Aim], workloads: Collection[str]) -> UsersCase:
     """Return the case with faults at these aims. They replace the faults of their requests, and
     prefer the requests that have drawn a fault of their kind, behind which others may follow."""
     draw = Stream(case.seed, "sweep")
@@ -189,13 +191,13 @@ def _swept(case: Case, kind: FaultKind, aims: Sequence[Aim], workloads: Collecti
     return case
 
 
-def _with_waiting(case: Case, faults: Sequence[Fault], aims: Sequence[Aim]) -> Case:
+def _with_waiting(case: UsersCase, faults: Sequence[Fault], aims: Sequence[Aim]) -> UsersCase:
     """Add the faults of one request, and the time that it needs to reach their aims, because no
     fault strikes after the duration."""
     delay_ns = sum(fault.for_ns for fault in faults[:-1])
     needed_ns = delay_ns + max(aim.until_ns for aim in aims) * 3 // 2 + SLACK_NS
     chaos_ns = min(max(case.chaos_ns, faults[0].at_ns + needed_ns), DURATION_MAX_NS)
-    return with_added(replace(case, chaos_ns=chaos_ns), faults)
+    return with_plan(replace(case, chaos_ns=chaos_ns), faults)
 
 
 def _request_ns(fault: Fault) -> int:

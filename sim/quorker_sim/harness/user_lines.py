@@ -13,7 +13,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final, NamedTuple, TypeAlias
 
-from quorker_sim.stack_engine.hangs import RUNTIMES
+from quorker_sim.world.stuck import RUNTIMES
 from quorker_transport.machine import REAL, running_on
 
 LIBRARY_FOLDERS: Final = (sysconfig.get_path("stdlib"), "<frozen")

@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, by_time
+from quorker_sim.cases.case import UsersCase, by_time
 from quorker_sim.cases.fault_table import HOUR_MS
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.world.clock import NodeClock
@@ -24,7 +25,7 @@ SMALLEST_MS: Final = 10
 HOPS_MAX: Final = 8  # A jump that aims at a request follows it within this many packets' times.
 
 
-def with_jumps(case: Case) -> Case:
+def with_jumps(case: UsersCase) -> UsersCase:
     """Add jumps of wall clocks in half of the seeds."""
     draw = Stream(case.seed, "jumps of wall clocks")
     if draw.below(2):
@@ -33,7 +34,7 @@ def with_jumps(case: Case) -> Case:
     return replace(case, plan=by_time((*case.plan, *jumps)))
 
 
-def _jump(case: Case, draw: Stream) -> Fault:
+def _jump(case: UsersCase, draw: Stream) -> Fault:
     """Return a jump in either direction. Half of the jumps strike while a request is under way."""
     at_ns = draw.below(case.chaos_ns)
     if case.subject.custom and draw.below(2):

@@ -12,8 +12,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, by_time
+from quorker_sim.cases.case import UsersCase, by_time
 from quorker_sim.cases.fault_table import HOUR_MS
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import SECOND
 
@@ -24,7 +25,7 @@ LONG_NS: Final = 5 * SECOND
 SMALLEST_MS: Final = 60_000
 
 
-def with_clocks_set_back(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+def with_clocks_set_back(case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
     """Add such jumps for a long loss, or else the last one, if the user's `kinds` allow them."""
     losses = [fault for fault in case.plan if fault.kind in LOSSES and fault.at_ns]
     if not losses or (kinds is not None and K.WALL_JUMP not in kinds):

@@ -1,9 +1,5 @@
 """Simulates one process of a protocol, and the machine that it runs on: crashes, files, timers,
-messages.
-
-This module is the counterpart of `quorker_sim.core_engine.members.host`, which runs members of
-quorker. The same faults strike both.
-"""
+messages."""
 
 import inspect
 import logging
@@ -18,24 +14,21 @@ from quorker.isolation.error_rule import ExpectedError, is_expected, leaves_of
 from quorker.isolation.guard import Guard, guarded_frames
 from quorker_core.disk.filesystem import FileSystem
 from quorker_core.packing import UserValue
-from quorker_sim.cases.case import FaultKind, Point, Step
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
-from quorker_sim.cluster.cases.subjects import SimulationOnCore
-from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.sans_io.links import KIND_SHIFT
-from quorker_sim.sans_io.recording import inbox_for
-from quorker_sim.world.crash_states import ForgetfulFileSystem
-from quorker_sim.disks.file_disk import Trouble
-from quorker_sim.disks.record_disk import SimDisk
+from quorker_sim.cases.faults import FaultKind, Point, Step
+from quorker_sim.cases.subjects import SimulationOfHosts
 from quorker_sim.harness.log_records import note_of
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.user_lines import class_and_line, line_of
+from quorker_sim.sans_io.links import KIND_SHIFT, OTHER_KIND
+from quorker_sim.sans_io.recording import inbox_for
+from quorker_sim.sans_io.world import World
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind, FileChange
-from quorker_sim.cluster.stories.words import Foreign, Reply, Request
+from quorker_sim.stories.words import Foreign, Reply, Request
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.host_randomness import HostRandomness
 from quorker_sim.world.kernel import Callback
-from quorker_sim.core_engine.network.message_keys import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import MILLION, Stream, key
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, error_repr
@@ -136,10 +129,10 @@ class Host(ABC):
         return self.machine.clock.wall_ms(self.machine.world.kernel.now)
 
 
-def send(world: SimWorld, source: int, to: int, message: object, held_ns: int = 0) -> None:
+def send(world: World[SimulationOfHosts], source: int, to: int, message: object, held_ns: int = 0) -> None:
     """Send a copy of the message. Its fate on the network depends on its type, not on its
     contents."""
-    name = BETWEEN_MEMBERS << KIND_SHIFT | crc32(type(message).__qualname__.encode())
+    name = OTHER_KIND << KIND_SHIFT | crc32(type(message).__qualname__.encode())
     world.network.send(source, to, name, (Foreign(deepcopy(message)), None), held_ns)
     if held_ns and world.trace.story is not None:
         world.trace.story.events[-1].details["held"] = 1
@@ -150,7 +143,6 @@ class ServiceMachine:
     If `connects` is true, a process that ends loses the messages on their way to it, and perhaps
     those that it has sent."""
 
-    raft: Final = None  # faults look for a leader here, but this protocol need not have one
     steps: StepFaults
     randomness: HostRandomness
     guard: Guard
@@ -159,10 +151,9 @@ class ServiceMachine:
 
     def __init__(
         self,
-        world: SimWorld,
+        world: World[SimulationOfHosts],
         number: int,
         clock: NodeClock,
-        disk: SimDisk,
         program: type[Host],
         *,
         connects: bool,
@@ -170,12 +161,10 @@ class ServiceMachine:
         self.world = world
         self.id = number
         self.clock = clock
-        self.disk = disk  # unused: this protocol has files
-        self.apply_ns = 0
         self.files = ForgetfulFileSystem()
         self.files.before = self._before_call
         self.files.after_change = self._after_change
-        self.trouble = Trouble(self.files, [])
+        self._fails_next_sync = False
         self.process: Host | None = None
         self.paused = False
         self._program = program
@@ -197,7 +186,7 @@ class ServiceMachine:
     def start(self) -> None:
         """Starts a process, unless one runs. The end of the faults calls this on every machine."""
         if self.world.calm:
-            self.trouble.failing_sync = False
+            self._fails_next_sync = False
         if self.process is not None:
             return
         self._starts += 1
@@ -266,7 +255,7 @@ class ServiceMachine:
         the next start as the machine's boot, so it shows different times at different starts."""
         draw = self._draw
         self.files.power_cut(draw.below if draw.below(2) else lambda _: 0)
-        if self.world.case.of(SimulationOnCore).subject.monotonic_restarts:
+        if self.world.subject.monotonic_restarts:
             self.clock.restart_monotonic(self.world.kernel.now)
             self._has_new_clock = True
 
@@ -392,18 +381,24 @@ class ServiceMachine:
         self._call = (operation, path)
         if operation in SYNCS:
             self._reach(Step.BEFORE_SYNC)
-        if fails := self.trouble.failing_sync and operation in SYNCS:
-            self.world.note("fsync failed")
-            self._has_disk_error = True
-        if self._story is not None and fails:
+            if self._fails_next_sync:
+                self._fail_sync(operation, path)
+
+    def _fail_sync(self, operation: str, path: str) -> None:
+        self._fails_next_sync = False
+        self._has_disk_error = True
+        self.world.note("fsync failed")
+        if self._story is not None:
             text = f"{operation} {path}".rstrip()
             self._story.begin(f"n{self.id}", EventKind.DISK_FAILED, f"{text} fails", (self._fault,))
-        self.trouble(operation, path)
+        self.files.loses_at_sync = path
+        if operation == "fsync_dir":
+            raise OSError(f"fsync of {path} failed")
 
     def fail_fsync(self) -> None:
         """Make the next fsync fail. What was written since the previous one never reaches the
         disk."""
-        self.trouble.failing_sync = True
+        self._fails_next_sync = True
         self._fault = self._story.cause if self._story is not None else NOTHING
 
     def _after_change(self) -> None:

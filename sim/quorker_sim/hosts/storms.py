@@ -9,9 +9,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target, by_time
+from quorker_sim.cases.case import UsersCase, by_time, with_custom
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
 from quorker_sim.harness.step_drawing import STRUCK_MAX, in_bursts
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
@@ -23,7 +24,7 @@ OF_ROUNDS: Final = ((K.ISOLATE,), (K.ISOLATE, K.SPLIT), (K.ISOLATE, K.CLOG), (K.
 CUTS: Final = (K.ISOLATE, K.MUTE, K.CLOG)
 
 
-def with_storm(case: Case, kinds: Sequence[FaultKind] | None, duration_ns: int) -> Case | None:
+def with_storm(case: UsersCase, kinds: Sequence[FaultKind] | None, duration_ns: int) -> UsersCase | None:
     """Return the case with the storm of its seed, or None if that seed has no storm of the user's
     `kinds`. `duration_ns` is 0 unless the user has chosen it."""
     storms = _Storms(case, Stream(case.seed, "storm"), duration_ns)
@@ -45,11 +46,11 @@ def with_storm(case: Case, kinds: Sequence[FaultKind] | None, duration_ns: int) 
 class _Storms:
     """Has a method for each storm, which returns the case with only the faults of that storm."""
 
-    case: Case
+    case: UsersCase
     draw: Stream
     duration_ns: int
 
-    def rounds(self) -> Case:
+    def rounds(self) -> UsersCase:
         """Let one partition follow another, each long enough for a timeout to act. Most strike the
         busiest host, which is the leader in many protocols."""
         case = self.case
@@ -74,9 +75,9 @@ class _Storms:
             replace(request, at_ns=(draw.choice(starts) + draw.between(0, spread_ns)) % chaos_ns)
             for request in case.subject.custom
         )
-        return case.changed(chaos_ns=chaos_ns, plan=tuple(plan), custom=by_time(requests))
+        return replace(with_custom(case, by_time(requests)), chaos_ns=chaos_ns, plan=tuple(plan))
 
-    def rounds_with_restarts(self) -> Case:
+    def rounds_with_restarts(self) -> UsersCase:
         """Also restart some hosts just before the network changes."""
         case = self.rounds()
         crashes = (
@@ -87,7 +88,7 @@ class _Storms:
         )
         return replace(case, plan=(*case.plan, *crashes))
 
-    def restarts_in_bursts(self) -> Case:
+    def restarts_in_bursts(self) -> UsersCase:
         """Let requests begin together, and restart hosts faster than a message travels."""
         case = in_bursts(self.case, gaps=(0,))
         draw = self.draw
@@ -101,7 +102,7 @@ class _Storms:
         network = replace(case.network, latency="exponential", median_ns=hop_ns)
         return replace(case, network=network, plan=tuple(plan))
 
-    def cuts(self) -> Case:
+    def cuts(self) -> UsersCase:
         """Cut a host off during each request until some later one, so that work stays half done."""
         case = self.case
         draw = self.draw

@@ -23,7 +23,9 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, Entry, NodeId
 from quorker_core.wire.records import session_of
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cluster.cases.operations import QUEUES
+from quorker_sim.cluster.stories.facts import name_of
+from quorker_sim.cluster.stories.words import format_fields, format_record, format_reply
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.byte_limit import ByteLimitedStore
@@ -41,9 +43,7 @@ from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_applied, require_invariants
 from quorker_sim.oracles.true_answers import Ages, RealTime, ReportedEnds, SimQuery
 from quorker_sim.stories.events import LOG
-from quorker_sim.cluster.stories.facts import name_of
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.cluster.stories.words import format_fields, format_record, format_reply
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import Tag, fill, hidden, tagged

@@ -41,7 +41,8 @@ from quorker_core.member import entry_work
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
-from quorker_sim.cases.case import Case, RaftKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import ignore

@@ -7,6 +7,7 @@ cannot stop, so an overlap with it is only counted and is no violation.
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import format_instant
@@ -134,7 +135,7 @@ class Beliefs:
 
     def _record_end(self, what: str, belief: Belief) -> None:
         story = self._world.trace.story
-        if story is not None and not story.facts.is_cut_off:
+        if story is not None and not facts_of(story).is_cut_off:
             self._tell(EventKind.LET_GO, "no longer holds {} with {}", what, belief)
 
     def _tell(self, kind: EventKind, template: str, what: str, belief: Belief) -> None:

@@ -11,7 +11,7 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED, FAILURES
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cluster.cases.operations import QUEUES
 
 WAITING: Final = frozenset({"Enqueued", "Scheduled", "Processing", "Awaiting"})
 

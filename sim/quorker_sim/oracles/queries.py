@@ -25,13 +25,13 @@ from quorker_core.jobs.records.lifecycle import AWAITING, FINAL, RESTORED
 from quorker_core.jobs.schedules.table import RecurringJobs
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cluster.cases.operations import QUEUES
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.oracles.model.collections import ModelCollections
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.oracles.model.state import ENDED, ModelState
 from quorker_sim.stories.events import LOG
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 

@@ -8,11 +8,18 @@ in the process of a member.
 from collections.abc import Mapping, Sequence
 
 from quorker import App
-from quorker_sim.cases.case import Case, FaultKind, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cases.report import RunReport
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.simulated_code import SimulatedCode
-from quorker_sim.programs.app_cases import app_case, with_faults_around_clients
+from quorker_sim.programs.app_cases import (
+    DRAWN_ON_STACK,
+    SLOW_REGRESSION_SEEDS,
+    app_case,
+    with_faults_around_clients,
+)
 from quorker_sim.programs.databases.drivers.for_green_threads import refuse_earlier_patch
 from quorker_sim.programs.faults.gentle_seeds import Mix, mix_of, without_faults
 from quorker_sim.programs.processes.hosts import Installation
@@ -22,6 +29,9 @@ from quorker_transport.systems import refuse_windows
 
 
 class SimulatedApp(SimulatedCode):
+    faults = DRAWN_ON_STACK
+    regression_seeds = SLOW_REGRESSION_SEEDS
+
     def __init__(self, app: App) -> None:
         refuse_windows("a simulation of an App")
         self._app = app

@@ -4,14 +4,26 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, by_time
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.variants import OF_VERSIONS
 from quorker_sim.cluster.generators.cases import Profile, stack_case
-from quorker_sim.cluster.generators.on_stack import APP_FAULTS, AROUND_CLIENTS, disturbs_clients, draw_fault
+from quorker_sim.cluster.generators.on_stack import (
+    APP_FAULTS,
+    AROUND_CLIENTS,
+    FAULTS,
+    disturbs_clients,
+    draw_fault,
+)
 from quorker_sim.world.randomness import Stream
 
 FAULTS_MAX: Final = 7
+DRAWN_ON_STACK: Final = tuple(kind for kind in (*FAULTS, *AROUND_CLIENTS) if kind not in OF_VERSIONS)
+"""Lists the kinds of faults that Hypothesis draws for an App or `Programs`."""
+SLOW_REGRESSION_SEEDS: Final = 20
 
 
 def app_case(seed: int, members: int) -> Case[SimulationOnStack]:

@@ -35,21 +35,14 @@ from quorker.isolation.error_rule import ExpectedError, ExpectedErrors, checked_
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import (
-    NODES_MAX,
-    Case,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    RunReport,
-    Step,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import NODES_MAX, Case, by_time
 from quorker_sim.cases.fault_rules import CALL_STEPS, STEPS, without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, rule_of
-from quorker_sim.cluster.cases.subjects import SimulationOnStack
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cases.units import NODES
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import QUIET_EVERY
 from quorker_sim.harness.handles import SimulatedCluster
@@ -67,7 +60,12 @@ from quorker_sim.harness.step_drawing import (
 )
 from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.tracebacks import traceback_lines
-from quorker_sim.programs.app_cases import app_case, with_faults_around_clients
+from quorker_sim.programs.app_cases import (
+    DRAWN_ON_STACK,
+    SLOW_REGRESSION_SEEDS,
+    app_case,
+    with_faults_around_clients,
+)
 from quorker_sim.programs.databases.drivers.for_green_threads import refuse_earlier_patch
 from quorker_sim.programs.databases.drivers.loading import simulated_drivers
 from quorker_sim.programs.databases.drivers.stored_methods import refuse_stored_methods
@@ -246,6 +244,8 @@ class Programs(SimulatedCode):
             returns None, the story shows the start of a text, or the size of a binary message.
     """
 
+    faults = DRAWN_ON_STACK
+    regression_seeds = SLOW_REGRESSION_SEEDS
     is_repeated = True
     steps = tuple(
         step for step in STEPS if step not in (Step.AFTER_WRITE, Step.BEFORE_STATEMENT, *CALL_STEPS)

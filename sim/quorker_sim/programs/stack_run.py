@@ -22,7 +22,8 @@ from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, 
 from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import Case, Fault
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault
 from quorker_sim.cluster.cases.lease_situations import CALL_SECONDS
 from quorker_sim.cluster.cases.subjects import OnStack, SimulationOnStack
 from quorker_sim.harness.director import Part
@@ -141,6 +142,12 @@ class RealRun(StackRun, ABC):
     async def _settle(self) -> None:
         await self._wait_for_recovery("all faults end")
         self._common_store()
+
+    starts_cold = False
+    write_failure = "write failed"
+
+    def is_undisturbed(self) -> bool:
+        return not self.site.subject.ops
 
     def unready(self) -> str:
         if self.stack.leader is None:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Step
+from quorker_sim.cases.faults import Step
 from quorker_sim.cases.units import duration_text
 from quorker_sim.harness.injection import Duration, read_duration
 from quorker_sim.programs.processes.named_programs import named_function

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from quorker_sim.cases.case import FaultKind, Step
+from quorker_sim.cases.faults import FaultKind, Step
 from quorker_sim.harness.summary import harmless
 from quorker_sim.races.footprints import joined
 from quorker_sim.races.oracle import RaceVerdict

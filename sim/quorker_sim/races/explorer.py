@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import permutations
 from typing import Final, NamedTuple
 
-from quorker_sim.cases.case import FaultKind, Step
+from quorker_sim.cases.faults import FaultKind, Step
 from quorker_sim.programs.programs import ProgramRun
 from quorker_sim.races.background import Script
 from quorker_sim.races.early_answers import early_answer_of

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from itertools import combinations
 from typing import NamedTuple, TypeAlias
 
-from quorker_sim.cases.case import FaultKind, Step
+from quorker_sim.cases.faults import FaultKind, Step
 from quorker_sim.simulation.saved_races import Topic
 
 

@@ -8,7 +8,11 @@ from itertools import chain, islice, pairwise
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import HOUR_NS, Case, DiskKnobs, JobsKnobs, NetworkKnobs, Step
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Step
+from quorker_sim.cases.fields import HOUR_NS
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.base_classes import Oracle
 from quorker_sim.harness.handles import SimulatedClient

@@ -13,7 +13,7 @@ from quorker_sim.races.plan import title_of
 from quorker_sim.races.report import RaceReport
 from quorker_sim.races.tally import NAMES_MAX, Finding, Tally
 from quorker_sim.simulation.saved_races import SavedRaces, Topic
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import Violation
 

@@ -7,7 +7,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from quorker_sim.cases.case import Step
+from quorker_sim.cases.faults import Step
 from quorker_sim.programs.databases.postgres.bridge import Bridge
 from quorker_sim.programs.databases.postgres.session import SqlSession
 from quorker_sim.races.footprints import Footprint, Schema, joined, words_of

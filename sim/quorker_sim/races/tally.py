@@ -10,7 +10,7 @@ from quorker_sim.races.accept import accepting, entry_for
 from quorker_sim.races.comparison import Differences
 from quorker_sim.races.plan import Origin
 from quorker_sim.simulation.saved_races import Topic
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.words import shortened
 
 NAMES_MAX: Final = 8
 

@@ -9,7 +9,7 @@ from typing import Final
 import simpy
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Fault, FaultKind
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.programs.network.http_exchanges import Exchange
 from quorker_sim.programs.programs import ProgramRun
 from quorker_sim.races.background import Background, Script

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     BuiltInApp,
@@ -17,7 +19,6 @@ from quorker_sim.cluster.cases.subjects import (
     JobsOnCore,
     JobsOnStack,
     StoreAlone,
-    UsersSimulation,
 )
 from quorker_sim.core_engine.report import report_of
 from quorker_sim.harness.by_reference import report_of_simulation

@@ -6,9 +6,10 @@ from pathlib import Path
 from typing import Self
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.report import RunReport
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, save
+from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
+from quorker_sim.scenario_files.scenario import Scenario, save
 from quorker_sim.search.failures import saved_scenario
 from quorker_sim.search.shrink import Interrupted, ShrinkStep, shrink
 from quorker_sim.world.violation import plain_name

@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.broken_guarantees import verdict_lines
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cluster.stories.narration.summary import Told
 from quorker_sim.runner.narrated import told
 from quorker_sim.scenario_files.scenario import Scenario
-from quorker_sim.cluster.stories.narration.summary import Told
 from quorker_sim.world.stuck import Hang
 
 

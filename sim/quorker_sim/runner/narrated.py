@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 
-from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.scenario import Scenario
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.cluster.stories.narration.summary import Narrated, Told, narrate, tell
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import Scenario
 from quorker_sim.stories.story import Story
 
 

@@ -19,9 +19,11 @@ from typing import Final
 from unittest.mock import patch
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.stories.ending import tell_violation
 from quorker_sim.search.real_process import UsableTime, fatal_timer, is_signal_free
-from quorker_sim.stories.ending import end_story, raise_callers_error
+from quorker_sim.stories.ending import raise_callers_error
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.stuck import Stuck, is_debugged
 from quorker_sim.world.violation import Violation, violation_of
@@ -47,7 +49,7 @@ def guarded_report(run: Callable[[Watchdog], RunReport], case: Case, trace: Trac
         raise_callers_error(error)
         violation = watchdog.stuck.hang if watchdog.stuck else violation_of(error)
     if trace.story is not None:
-        end_story(trace.story, violation, case)
+        tell_violation(trace.story, violation, case)
     return RunReport(case, trace.digest(), violation, trace.events, watchdog.clock(), 0)
 
 

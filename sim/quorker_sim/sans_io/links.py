@@ -8,18 +8,17 @@ name each message by a few integers that key its draws, so other messages do not
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
-from quorker_sim.cases.case import NetworkKnobs
-from quorker_sim.core_engine.network.wire import Wire, size_of
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.world.kernel import Callback, SimKernel, ignore
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
 from quorker_sim.world.units import SECOND
 
 Delivery: TypeAlias = tuple[Any, Any]
-"""Pairs a message with the content of the snapshot that it carries, or with None. The message
-belongs to Raft, to a member or to a user's protocol."""
+"""Pairs a message with the data that travels beside it, such as a snapshot, or with None."""
 KIND_SHIFT: Final = 50  # the top bits of the number that names a message give its kind
+OTHER_KIND: Final = 20  # the kind of all messages that have no kind of their own
 BURST_BYTES: Final = 16 << 10  # the bytes that an idle, narrow link accepts at once
 
 
@@ -47,11 +46,21 @@ class Hardship:
         return max(0, self.idle_at_ns - now_ns)
 
 
+class LinkCodec(Protocol):
+    """Turns the messages of one connection into bytes and back. `draw` is a random number."""
+
+    def write(self, item: Any, /) -> bytes: ...
+
+    def read(self, data: bytes, item: Any, draw: int, /) -> None: ...
+
+    def tear(self, data: bytes, draw: int, /) -> None: ...
+
+
 @dataclass(slots=True, eq=False)
 class LinkConnection:
     """Describes a connection on a link. Its messages arrive until it breaks."""
 
-    codec: Wire | None
+    codec: LinkCodec | None
     torn: bool = False  # true if the connection broke within a message
 
 
@@ -80,7 +89,8 @@ class Network:
         self._kernel = kernel
         self._seed = seed
         self._deliver = deliver
-        self.size_of: Callable[[Any], int] = size_of
+        self.size_of: Callable[[Any], int] = lambda item: len(repr(item))
+        self.codec_of: Callable[[int, int], LinkCodec | None] = lambda _source, _target: None
         self._links: dict[tuple[int, int], Link] = {}
         self.lost = self.torn = 0
         self.on_duplicated: Callable[[int], None] = ignore  # gets the name of each duplicated message
@@ -107,8 +117,7 @@ class Network:
         """Send `item`, and return False if it is lost at once. `name` seeds the random draws for
         the message.
 
-        With `once`, the message is never duplicated, as on a real connection. Raft's messages must
-        not rely on that.
+        With `once`, the message is never duplicated, as on a real connection.
         """
         link = self._links.get((source, target)) or self.link(source, target)
         repeats = link.repeats
@@ -250,7 +259,7 @@ class Network:
         """Puts the message on the link's connection, and connects first if needed."""
         connection = link.connection
         if connection is None:
-            codec = Wire(*payload[:2]) if self.knobs.wire_bytes else None
+            codec = self.codec_of(*payload[:2]) if self.knobs.wire_bytes else None
             connection = link.connection = LinkConnection(codec)
         data = connection.codec.write(payload[2]) if connection.codec is not None else b""
         return link, connection, payload, data

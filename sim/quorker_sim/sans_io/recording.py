@@ -5,17 +5,16 @@ They behave exactly like the ordinary ones, which all other runs use.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import simpy
 from simpy.core import SimTime
 from simpy.events import NORMAL, EventPriority
 
-from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.sans_io.links import Delivery, Network
 from quorker_sim.stories.events import NOTHING, EventKind, Message
 from quorker_sim.stories.story import Story
-from quorker_sim.cluster.stories.words import answered, asks, line_message, message_details, message_to
 from quorker_sim.world.kernel import Callback, SimKernel, when_processed
 
 
@@ -59,6 +58,14 @@ class TracedMessage(tuple[object, ...]):
         return traced
 
 
+class MessageWords(NamedTuple):
+    """Describes the messages of a protocol: in words, and by the properties by which the diagram
+    filters and colors them."""
+
+    text: Callable[[Any], str]
+    details: Callable[[Any], dict[str, Any]]
+
+
 class RecordingNetwork(Network):
     """Records when each message is sent and when it arrives."""
 
@@ -69,9 +76,11 @@ class RecordingNetwork(Network):
         seed: int,
         knobs: NetworkKnobs,
         deliver: Callable[[Callback], None],
+        words: MessageWords,
     ) -> None:
         super().__init__(kernel, seed, knobs, self._receive)
         self._story = story
+        self._words = words
         self._deliver_untraced = deliver
         self._cutting: dict[tuple[int, int], list[int]] = {}
 
@@ -80,8 +89,10 @@ class RecordingNetwork(Network):
     ) -> bool:
         story = self._story
         message = item[0]
-        sent = message_to(lane_of(target), message)
-        number = story.append(lane_of(source), EventKind.SEND, sent, to=sent.peer, **message_details(message))
+        sent = Message(lane_of(target), self._words.text(message), message)
+        number = story.append(
+            lane_of(source), EventKind.SEND, sent, to=sent.peer, **self._words.details(message)
+        )
         before, story.cause = story.cause, number
         arrives = super().send(source, target, name, TracedMessage(number, item), size_delay_ns, once=once)
         story.cause = before
@@ -127,8 +138,8 @@ class RecordingNetwork(Network):
         lane = lane_of(target)
         fate = "the process is down" if story.is_down(lane) else ""
         arrival = Message(lane_of(source), story[number].words, message, is_arrival=True, fate=fate)
-        about = message_details(message)
-        story.begin(lane, EventKind.DELIVER, arrival, _released_by(released, number), sent=number, **about)
+        about = self._words.details(message)
+        story.begin(lane, EventKind.DELIVER, arrival, released_by(released, number), sent=number, **about)
         self._deliver_untraced(call)
 
 
@@ -162,36 +173,6 @@ def inbox_for(story: Story | None, *, is_batch: bool = False) -> list[Callable[[
     return [] if story is None else RecordingInbox(story, is_batch=is_batch)
 
 
-def across(
-    story: Story,
-    ends: tuple[str, str],
-    act: Callable[..., None],
-    arguments: tuple[object, ...],
-    move: Callable[[Callable[..., None]], None],
-) -> None:
-    """Record a call between a client and a member as a message event in `story`.
-
-    `move` is called with the function that delivers the message.
-    """
-    source, target = ends
-    message, details = line_message(target, act.__name__, arguments)
-    requested = story.requested(answered(act.__name__, arguments))
-    number = story.add(source, EventKind.SEND, message, requested, to=target, **details)
-    story.remember(asks(act.__name__, arguments), number)
-
-    def deliver(*given: object) -> None:
-        released, story.cause = story.cause, number
-        arrival = message.arriving_from(source)
-        story.begin(
-            target, EventKind.DELIVER, arrival, _released_by(released, number), sent=number, **details
-        )
-        act(*given)
-
-    before, story.cause = story.cause, number
-    move(deliver)
-    story.cause = before
-
-
-def _released_by(cause: int, sent: int) -> tuple[int, ...]:
+def released_by(cause: int, sent: int) -> tuple[int, ...]:
     """Return the event that released a delayed message."""
     return (cause,) if cause not in (sent, NOTHING) else ()

@@ -1,4 +1,5 @@
 """Reads and writes scenario files and replay tokens, and judges runs by what a file expects.
 
-`case_keys` converts between the keys of a file and a case, and `limits` checks those keys.
+A `FileFormat` converts between the keys of a file and a case, and checks them. `formats` chooses
+that of `Hosts` or that of quorker's cluster.
 """

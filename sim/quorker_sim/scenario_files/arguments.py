@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_core.wire.recording import MAGIC
+from quorker_core.wire.recording_magic import MAGIC
 from quorker_sim.scenario_files.replay_tokens import PREFIX
 from quorker_sim.scenario_files.scenario import find, read_table
 from quorker_sim.scenario_files.simulation_files import split

@@ -11,17 +11,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.version import VERSION
-from quorker_sim.cluster.cases.broken_guarantees import breach_label
-from quorker_sim.cases.case import RunReport
-from quorker_sim.cluster.cases.oracle_names import OF_RAFT
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.subjects import UsersSimulation
+from quorker_sim.scenario_files.heading import DESCRIPTION_OF_0_4, Found
 from quorker_sim.scenario_files.replay_tokens import code_hash
-from quorker_sim.scenario_files.scenario import DESCRIPTION_OF_0_4, Found, Scenario
+from quorker_sim.scenario_files.scenario import Scenario
 from quorker_sim.world.violation import plain_name
 
 BEFORE_0_10: Final = re.compile(r"0\.\d\.")
 """Matches the versions in which the random numbers of hosts did not follow the seed."""
-ONLY_OF_QUORKER: Final = frozenset(map(plain_name, OF_RAFT)) - {"replicas are equal"}
-"""These guarantees judge only quorker's code. A user's state machine can make replicas differ."""
 
 
 class CourseChanged(UserWarning):
@@ -36,7 +34,8 @@ def found_in(report: RunReport, profile: str = "") -> Found:
     """Return what a file records about its run. For a pass, that is only the version."""
     if report.violation is None:
         return Found(VERSION)
-    idle = tuple(f"plan[{position}]" for position in report.missed if report.case.subject.has_users_code)
+    missed = report.missed if isinstance(report.case.subject, UsersSimulation) else ()
+    idle = tuple(f"plan[{position}]" for position in missed)
     return Found(
         VERSION, code_hash(report.case), report.digest, plain_name(report.violation.oracle), profile, idle
     )
@@ -68,10 +67,7 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
             f"with {VERSION} (sources {code_hash(report.case)})"
         )
     if violation is not None and plain_name(violation.oracle) == found.oracle:
-        breaks = (
-            f"breaks {found.oracle}" if report.case.subject.has_users_code else breach_label(found.oracle)
-        )
-        return f"{scenario.name} {change}, but it still {breaks}"
+        return f"{scenario.name} {change}, but it still {report.case.subject.breach_label(found.oracle)}"
     if mutant := scenario.expect.mutant:
         return (
             f"{scenario.name} {change}. It may no longer reach its bug. Renew the file with `quorker sim shrink "
@@ -93,11 +89,7 @@ def _passes_with_other_numbers(found: Found, report: RunReport) -> bool:
 
 
 def _is_bug_of_quorker(scenario: Scenario) -> bool:
-    """Return whether the bug is certainly in quorker. Another guarantee of a simulation may have
-    found such a bug too, but only the user knows that."""
-    if scenario.expect.mutant:
-        return False
-    return not scenario.case.subject.has_users_code or scenario.found.oracle in ONLY_OF_QUORKER
+    return not scenario.expect.mutant and scenario.case.subject.blames_quorker(scenario.found.oracle)
 
 
 def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:
@@ -120,7 +112,7 @@ def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped
         for position, fault in enumerate(scenario.case.plan)
         if f"plan[{position}]" not in scenario.found.idle and all(position in each.missed for each in reports)
     ]
-    if scenario.case.subject.traps and not has_trapped:
+    if scenario.case.traps and not has_trapped:
         lost.append("the crashes of `traps`")
     if not lost:
         return ""
@@ -132,7 +124,8 @@ def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped
 
 
 def _search(scenario: Scenario) -> str:
-    if simulation := scenario.case.subject.simulation:
+    if isinstance(subject := scenario.case.subject, UsersSimulation):
+        simulation = subject.simulation
         return f"`quorker sim test {simulation}`" if ".py" in simulation else "`simulation.search()`"
     profile = scenario.found.profile
     return f"`quorker sim fuzz --profile {profile}`" if profile else "`quorker sim verify`"

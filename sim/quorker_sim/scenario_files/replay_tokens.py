@@ -16,22 +16,16 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import UnpackException, packb, unpackb
 from quorker_sim.cases.case import Case
-from quorker_sim.scenario_files.case_codec import RAW, from_table, to_table
-from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import check_keys
+from quorker_sim.scenario_files.formats import format_for, format_of
 
 PREFIX: Final = "rs1:"
-TWIN_PACKAGES: Final = ("quorker_sim", "quorker_core")
-REAL_PACKAGES: Final = (*TWIN_PACKAGES, "quorker_transport", "quorker")
+ALL_PACKAGES: Final = ("quorker_sim", "quorker_core", "quorker_transport", "quorker")
 CASE_BYTES_MAX: Final = 1 << 24
-LEVELS_OF_0_2: Final = {"supports": 3, "upgrades_to": 4}
-"""These format levels were the defaults up to version 0.2.0, so replay tokens of those versions
-omit them."""
 
 
 def token_of(case: Case) -> str:
     """Return a replay token, which encodes the whole case as printable text without spaces."""
-    packed: bytes = packb([code_hash(case), to_table(CaseKeys.of(case), RAW)])
+    packed: bytes = packb([code_hash(case), format_of(case).write_token(case)])
     return PREFIX + base64.b85encode(zlib.compress(packed, 9)).decode()
 
 
@@ -49,14 +43,10 @@ def case_of(token: str) -> tuple[Case, str]:
     except ValueError, TypeError, zlib.error, UnpackException:
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
     try:
-        keys = from_table(CaseKeys, table, "token", RAW)
+        case = format_for(table).read_token(table, "token")
     except RecursionError:  # from a message that shows the value
         raise InvalidInput("this replay token is damaged: its values are nested too deeply") from None
-    keys = keys.with_jobs(
-        **{key: at for key, at in LEVELS_OF_0_2.items() if key not in table.get("jobs", ())}
-    )
-    check_keys(keys, "token")
-    return keys.case, _warning(code, code_hash(keys.case))
+    return case, _warning(code, code_hash(case))
 
 
 def _warning(code: object, here: str) -> str:
@@ -67,7 +57,7 @@ def _warning(code: object, here: str) -> str:
 
 def code_hash(case: Case) -> str:
     """Return a short hash of quorker's sources that decide a run of this case."""
-    return packages_hash(REAL_PACKAGES if case.subject.has_production_code else TWIN_PACKAGES)
+    return packages_hash(case.subject.packages)
 
 
 def packages_hash(names: Iterable[str]) -> str:

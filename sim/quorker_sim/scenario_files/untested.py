@@ -6,15 +6,13 @@ by chance. So only its `sometimes` is demanded.
 
 from collections.abc import Callable, Sequence
 
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.scenario_files.doubtful_cases import (
-    doubts_of,
-    has_missed_the_leader,
-    idle_guarantees,
     missed_faults,
-    shortened_jobs,
-    unstruck,
+    missed_words,
 )
+from quorker_sim.scenario_files.formats import format_of
 from quorker_sim.scenario_files.scenario import Scenario, is_handwritten, unreached
 
 
@@ -23,11 +21,7 @@ def mistakes_in(scenario: Scenario) -> list[str]:
     if scenario.written is None or not is_handwritten(scenario):
         return []
     case = scenario.case
-    found = [] if case.subject.predicts_production else [*doubts_of(case)]  # A deployment refuses idle keys.
-    idle = idle_guarantees(scenario.guarantees, case)
-    found += [
-        f"guarantees: {name!r} is never checked, because this scenario has no job store" for name in idle
-    ]
+    found = format_of(case).mistakes(case, scenario.guarantees)
     return [f"{scenario.name}.{each}" for each in found]
 
 
@@ -36,21 +30,9 @@ def misses(scenario: Scenario, reports: Sequence[RunReport]) -> list[str]:
     fault among several of its kind counts only if these are all the runs of the scenario."""
     if not is_handwritten(scenario) or any(each.violation for each in reports):
         return []
-    found: list[str] = []
-    if kinds := unstruck(reports):
-        found.append(
-            f"these planned faults had no effect: {', '.join(kinds)}; change their time or their target"
-        )
-    if len(reports) >= scenario.seeds:
-        at_steps = {fault.kind for fault in scenario.case.plan if fault.waits}  # They have another remedy.
-        found += missed_faults(reports, known={*kinds} - at_steps)
-        found += _unmet(reports)
-    found += shortened_jobs(reports)
-    if reports and all(map(has_missed_the_leader, reports)):
-        found.append(
-            "no member led when the faults for the leader began, so they struck their `node`; plan them later"
-        )
-    return found
+    are_all = len(reports) >= scenario.seeds
+    found = format_of(scenario.case).misses(reports, are_all=are_all)
+    return found + _unmet(reports) if are_all else found
 
 
 def untested(scenario: Scenario, reports: Sequence[RunReport]) -> list[str]:
@@ -81,7 +63,7 @@ def untested_by_run(scenario: Scenario, report: RunReport, run: Callable[[Case],
 def _may_lack(scenario: Scenario, reports: list[RunReport]) -> bool:
     if any(each.violation for each in reports):
         return False
-    has_missed = is_handwritten(scenario) and bool(missed_faults(reports) or _unmet(reports))
+    has_missed = is_handwritten(scenario) and bool(missed_faults(reports, missed_words) or _unmet(reports))
     return has_missed or bool(unreached(scenario, reports))
 
 

@@ -4,10 +4,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, Self
 
-from quorker_sim.cluster.cases.broken_guarantees import breach_words
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.report import RunReport, breach_words
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.scenario_files.changed_course import found_in
-from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario
+from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
+from quorker_sim.scenario_files.scenario import Scenario
 from quorker_sim.world.violation import plain_name
 
 
@@ -50,7 +51,10 @@ def saved_scenario(
     """Return the scenario with which a run is saved."""
     if mutant and report.violation and expect.outcome is ExpectedOutcome.PASS:
         expect = Expect(oracle=plain_name(report.violation.oracle), mutant=mutant)
-    origin = f"Saved from a run that {breach_words(report)}"
-    if report.case.subject.has_users_code:
-        origin = f"This case broke {report.violation}" if report.violation else ""
-    return Scenario(name, report.case, origin, expect=expect, found=found_in(report, profile))
+    return Scenario(name, report.case, _origin_of(report), expect=expect, found=found_in(report, profile))
+
+
+def _origin_of(report: RunReport) -> str:
+    if isinstance(report.case.subject, UsersSimulation):
+        return f"This case broke {report.violation}" if report.violation else ""
+    return f"Saved from a run that {breach_words(report)}"

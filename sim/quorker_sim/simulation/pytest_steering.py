@@ -10,9 +10,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.harness.injection import Duration, read_duration
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
 from quorker_sim.scenario_files.limits import checked_seed
@@ -22,10 +24,6 @@ from quorker_sim.scenario_files.simulation_files import split
 from quorker_sim.simulation.saved_races import read_saved
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
-
-if TYPE_CHECKING:
-    from quorker_sim.simulation.run import SimulationRun
-    from quorker_sim.simulation.search import Search
 
 SEARCH_NAME: Final = re.compile(r"search \d+ of .*::")
 FILE_NAME_CHARS: Final = 60
@@ -50,17 +48,43 @@ def _origin_of(source: str) -> tuple[str, str]:
     """Return the name of a saved failure, and the reference to its simulation."""
     kind = require_kind(source, ArgumentKind.TOKEN, ArgumentKind.RACES, ArgumentKind.SCENARIO)
     if kind is ArgumentKind.TOKEN:
-        return "", case_of(source)[0].subject.simulation
+        return "", _simulation_of(case_of(source)[0])
     if kind is ArgumentKind.RACES:
         races = read_saved(Path(source))
         return races.name, races.simulation
     saved = load(source)
-    return saved.name, saved.case.subject.simulation
+    return saved.name, _simulation_of(saved.case)
+
+
+def _simulation_of(case: Case) -> str:
+    return case.subject.simulation if isinstance(case.subject, UsersSimulation) else ""
 
 
 def _place_of(reference: str) -> tuple[Path, str] | None:
     file, name = split(reference)
     return (file.resolve(), name) if file.suffix == ".py" else None
+
+
+class Failure(Protocol):
+    """Describes a `SimulationRun` or a `RacesFailure`."""
+
+    @property
+    def violation(self) -> Violation | None: ...
+
+    @property
+    def search_number(self) -> int: ...
+
+    @property
+    def case(self) -> object: ...
+
+    @property
+    def save_scenario(self) -> Callable[..., None]: ...
+
+
+class Examples(Protocol):
+    """Describes the `Search` that sums up the examples of a Hypothesis test."""
+
+    failure: Any
 
 
 class RacesFailure(NamedTuple):
@@ -82,10 +106,10 @@ class Steering:
     test: str = ""
     searches: int = 0  # how many the current test has begun
     was_used: bool = False  # whether a search of the current test has taken the replay, or else the limits
-    raised: SimulationRun | RacesFailure | None = None  # the last failure that the current test has raised
+    raised: Failure | None = None  # the last failure that the current test has raised
     # Raises unless the examples of Hypothesis that the current test has checked have held together.
     judge_examples: Callable[[], object] | None = None
-    examples: Search | None = None
+    examples: Examples | None = None
     passes: list[str] = field(default_factory=list[str])  # what pytest prints if the current test passes
 
     def set_options(
@@ -154,7 +178,7 @@ def _name_of(number: int, test: str) -> str:
     return f"search {number} of {test}"
 
 
-def save_failure(run: SimulationRun | RacesFailure, test: str, folder: Path) -> Path:
+def save_failure(run: Failure, test: str, folder: Path) -> Path:
     """Save the failure of a test's search. No other test or case gets the same file. Raises
     `OSError`."""
     name = _name_of(run.search_number, test)

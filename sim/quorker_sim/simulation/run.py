@@ -3,18 +3,20 @@
 import shlex
 from collections.abc import Callable
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import zip_longest
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorker.isolation.not_tested import NotTested, require_assertions
-from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.harness.handles import ClientCall
-from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cases.case import Case, UsersCase, with_reference
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.subjects import UsersSimulation
+from quorker_sim.harness.handles import ClientCall, Repeatable
+from quorker_sim.harness.simulated_code import SimulatedCode
+from quorker_sim.scenario_files.heading import Expect
 from quorker_sim.scenario_files.replay_tokens import file_line, replay_line, token_of
-from quorker_sim.scenario_files.scenario import Expect, save
+from quorker_sim.scenario_files.scenario import save
 from quorker_sim.search.failures import saved_scenario
 from quorker_sim.search.shrink import NothingToShrink, describe, shrink
 from quorker_sim.simulation.pytest_steering import STEERING
@@ -27,9 +29,6 @@ from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
-
-if TYPE_CHECKING:
-    from quorker_sim.simulation.simulation import Simulation
 
 SHRINK_RUNS: Final = 150
 SHRINK_SECONDS: Final = 60.0  # for the command and under pytest
@@ -53,6 +52,24 @@ def unreliable_words(seed: int, difference: str) -> str:
     )
 
 
+class Source(Protocol):
+    """Describes the `Simulation` that has made a run."""
+
+    code: SimulatedCode
+
+    @property
+    def reference(self) -> str: ...
+
+    @property
+    def printed_reference(self) -> str: ...
+
+    def case(self, seed: int) -> UsersCase: ...
+
+    def report(self, case: Case, trace: Trace) -> RunReport: ...
+
+    def run_with_story(self, case: Case) -> SimulationRun: ...
+
+
 class SimulationRun(Pictures):
     """Holds one finished run of a `Simulation`.
 
@@ -65,10 +82,10 @@ class SimulationRun(Pictures):
 
     def __init__(
         self,
-        simulation: Simulation,
+        simulation: Source,
         report: RunReport,
         history: list[ClientCall],
-        journal: Journal | None = None,
+        journal: Repeatable | None = None,
         undecided: int = 0,
     ) -> None:
         self.journal = journal
@@ -94,9 +111,9 @@ class SimulationRun(Pictures):
         return f"seed {self.case.seed}"
 
     @property
-    def case(self) -> Case:
+    def case(self) -> UsersCase:
         """Return the settings, faults and requests, which decide the run."""
-        return self.report.case
+        return self.report.case.of(UsersSimulation)
 
     @property
     def violation(self) -> Violation | None:
@@ -123,7 +140,7 @@ class SimulationRun(Pictures):
             return f"simulation.check([{seed}])" if reference == UNNAMED else command
         if reference == UNNAMED:
             return f"simulation.run({token_of(self.case)!r})"
-        return replay_line(self.case.changed(simulation=reference))
+        return replay_line(with_reference(self.case, reference))
 
     def check(self) -> SimulationRun:
         """Return this run if it passed. Otherwise raise its `Violation`, with the story.
@@ -138,7 +155,7 @@ class SimulationRun(Pictures):
             self.require_tested()
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
-        outline = self._simulation.subject.outline(self.story, self._remedy_below())
+        outline = self._simulation.code.outline(self.story, self._remedy_below())
         story = "\n".join([outline, *consequences_in(self.case, self.violation), *unreliable])
         heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
         self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
@@ -194,7 +211,6 @@ class SimulationRun(Pictures):
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
         as soon as `is_stopped` returns true."""
         case = self.case
-        heartbeat_ms = CaseKeys.of(case).raft.heartbeat_ms  # Faster ones would clutter the story.
         has_stopped = False
         if self.needs_two_runs:
             return self
@@ -208,10 +224,7 @@ class SimulationRun(Pictures):
                 runs_max=runs,
                 reseeds=1,
                 report=self.report if self.is_repeated and not self.difference else None,
-                is_allowed=lambda each: (
-                    CaseKeys.of(each).raft.heartbeat_ms == heartbeat_ms
-                    and self._simulation.subject.sparing(each) == each
-                ),
+                is_allowed=partial(self._simulation.code.may_shrink, case),
                 is_stopped=is_stopped,
             )
             smallest = found.case
@@ -252,7 +265,7 @@ class SimulationRun(Pictures):
         remedy = "call outline(full=True)"
         if saved_as is not None:
             remedy = f"run: {file_line(saved_as)} --full"
-        return self._simulation.subject.outline(self.story, remedy)
+        return self._simulation.code.outline(self.story, remedy)
 
     def tell(self) -> str:
         """Return the outline of the run, what its clients experienced, and the verdict."""
@@ -265,5 +278,5 @@ class SimulationRun(Pictures):
         """Write the case as a scenario file that expects the run to pass. The file of a failure
         records its version and the digest of its execution. The scenario's `name` is that of the
         file by default."""
-        case = self.case.changed(simulation=self._simulation.reference)  # The directory may have changed.
+        case = with_reference(self.case, self._simulation.reference)  # The directory may have changed.
         save(saved_scenario(replace(self.report, case=case), name or Path(path).stem, Expect()), Path(path))

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorker.isolation.not_tested import NotTested
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.report import RunReport
 from quorker_sim.harness.evidence import Demands, Evidence
 from quorker_sim.harness.handles import outcome_name
 from quorker_sim.harness.summary import count_lines, harmless
@@ -131,7 +131,7 @@ class Search:
             self.undecided += 1
         if result.journal and len(self._journals) < SEEDS:
             self._journals.append(result.journal)
-        if result.is_repeated and len(self._reports) < REPEATED_FIRST and case.subject.simulation != UNNAMED:
+        if result.is_repeated and len(self._reports) < REPEATED_FIRST and case.subject.imported != UNNAMED:
             self._reports.append(result.report)
         self._weigh(case.seed, result.evidence)
         if result.failure is None:

@@ -21,26 +21,32 @@ from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import chain, islice, takewhile
 from multiprocessing import current_process
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeGuard
+from typing import Any, Final, Protocol, TypeAlias, TypeGuard
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.cases.case import Case
-from quorker_sim.cluster.cases.subjects import BareRaft
+from quorker_sim.cases.case import Case, UsersCase
+from quorker_sim.cases.subjects import SimulationOfHosts
 from quorker_sim.scenario_files.replay_tokens import simulation_seed_line
 from quorker_sim.search.processes import JOBS_MAX, Died, Pool, Preparation
 from quorker_sim.search.remote import SEND_MORE, Remote, Work, differs_on_a_worker
-from quorker_sim.simulation.run import UNNAMED, SimulationRun
+from quorker_sim.simulation.run import UNNAMED, SimulationRun, Source
 from quorker_sim.simulation.search import SEEDS_END, Result, Search
 from quorker_sim.world.violation import Violation, error_words
 from quorker_sim.world.warning import SimulationWarning, warn
-
-if TYPE_CHECKING:
-    from quorker_sim.simulation.simulation import Simulation
 
 ALONE_SECONDS: Final = 1.0  # A search that ends sooner would only lose time by starting processes.
 _USE_ONE_JOB: Final = "search in one process, with --jobs 1 or jobs=1"
 _Task: TypeAlias = tuple[int, bool]  # a seed, and whether to repeat it even if it passes
 _Answer: TypeAlias = Result | str | Died  # A text describes an error.
+
+
+class Searched(Source, Protocol):
+    """Describes the `Simulation` whose seeds run."""
+
+    fingerprint: str
+    requires_determinism: bool
+
+    def judge(self, case: UsersCase, *, repeats: bool, is_suspect: bool = False) -> Result: ...
 
 
 class SeedDied(QuorkerError):
@@ -98,7 +104,7 @@ class SeedRuns:
     """Adds the runs of one budget to a search. `load` imports a simulation by its reference."""
 
     def __init__(
-        self, simulation: Simulation, search: Search, budget: Budget, load: Callable[[str], Simulation]
+        self, simulation: Searched, search: Search, budget: Budget, load: Callable[[str], Searched]
     ) -> None:
         self._simulation = simulation
         self._search = search
@@ -272,11 +278,11 @@ _warnings: list[str] = []  # the texts of `SimulationWarning` from the current r
 
 
 @cache
-def _imported(load: Callable[[str], Simulation], reference: str) -> Simulation:
+def _imported(load: Callable[[str], Searched], reference: str) -> Searched:
     return load(reference)
 
 
-def _prepare(load: Callable[[str], Simulation], reference: str, fingerprint: str) -> str | None:
+def _prepare(load: Callable[[str], Searched], reference: str, fingerprint: str) -> str | None:
     """Import the simulation in another process, and keep its warnings for the parent. Return what
     went wrong."""
     usual = warnings.showwarning
@@ -295,13 +301,13 @@ def _prepare(load: Callable[[str], Simulation], reference: str, fingerprint: str
     return None if is_same else "the import gives another simulation, so assign the variable only once"
 
 
-def _prepare_slice(load: Callable[[str], Simulation], reference: str, fingerprint: str) -> str | None:
+def _prepare_slice(load: Callable[[str], Searched], reference: str, fingerprint: str) -> str | None:
     problem = _prepare(load, reference, fingerprint)
     return problem and f"cannot import {reference} ({problem}): {SEND_MORE}"
 
 
 def _run_slice(
-    load: Callable[[str], Simulation], reference: str, tasks: Iterator[_Task], _: Callable[[], bool]
+    load: Callable[[str], Searched], reference: str, tasks: Iterator[_Task], _: Callable[[], bool]
 ) -> Iterator[Result | str]:
     for task in tasks:
         yield (answer := _answer(load, reference, task))
@@ -309,7 +315,7 @@ def _run_slice(
             return
 
 
-def _answer(load: Callable[[str], Simulation], reference: str, task: _Task) -> Result | str:
+def _answer(load: Callable[[str], Searched], reference: str, task: _Task) -> Result | str:
     """Run a seed in another process. Return its result without users' objects, or its error."""
     simulation = _imported(load, reference)
     (seed, repeats) = task
@@ -320,6 +326,6 @@ def _answer(load: Callable[[str], Simulation], reference: str, task: _Task) -> R
         return error_words(error)
     broken = result.report.violation
     report = replace(result.report, violation=broken and Violation(broken.oracle, broken.detail))
-    if broken is None and not result.is_repeated:  # Sending its whole case would slow a cheap run down.
-        report = replace(report, case=Case(BareRaft(), seed))
+    if broken is None and not result.is_repeated:  # Only its seed counts, and a whole case is slow to send.
+        report = replace(report, case=Case(SimulationOfHosts(hosts=1), seed))
     return replace(result, report=report, failure=None, warnings=tuple(_warnings))

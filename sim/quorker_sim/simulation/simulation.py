@@ -10,8 +10,10 @@ from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import ref
+
+lazy from hypothesis.strategies import SearchStrategy
 
 from quorker.isolation.effects import AllowedReal, RealThings
 from quorker.isolation.error_rule import ExpectedErrors, expected_classes
@@ -19,18 +21,11 @@ from quorker.isolation.not_tested import require_assertions, require_tested
 from quorker.isolation.stored_clocks import expect_subject
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
-from quorker_core.member.state_machine import StateMachine
-from quorker_sim.cases.case import (
-    DRAW_MAX,
-    DURATION_MAX_NS,
-    NODES_MAX,
-    Case,
-    CustomStep,
-    FaultKind,
-    RunReport,
-    by_time,
-)
-from quorker_sim.cluster.cases.subjects import UsersSimulation
+from quorker_sim.cases.case import NODES_MAX, Case, UsersCase, by_time, with_custom, with_reference
+from quorker_sim.cases.faults import DURATION_MAX_NS, FaultKind
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.subjects import CustomStep, UsersSimulation
 from quorker_sim.cases.units import duration_text
 from quorker_sim.generators.nearby_schedules import SCHEDULES, nearby
 from quorker_sim.harness.base_classes import CustomFault, Workload
@@ -51,14 +46,14 @@ from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.harness.step_survey import Survey, with_probes, without_breakpoints
 from quorker_sim.harness.step_sweeps import Sweeps
 from quorker_sim.harness.summary import harmless
-from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.changed_course import (
     CourseChanged,
     lost_faults,
     warn_of_another_course,
     warn_of_other_sources,
 )
-from quorker_sim.scenario_files.limits import ONLY_OF_HOSTS, check_keys, checked_seed, is_meaningful
+from quorker_sim.scenario_files.formats import format_of, is_meaningful
+from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of
 from quorker_sim.scenario_files.scenario import Scenario, is_handwritten, load
 from quorker_sim.scenario_files.simulation_files import import_variable, reference_to, split, variable_of
@@ -70,18 +65,17 @@ from quorker_sim.simulation.search import SEEDS, SEEDS_MIN, Result, Search
 from quorker_sim.simulation.seed_runs import Budget, SeedRuns, seed_range, stop_after
 from quorker_sim.simulation.stalls import watched
 from quorker_sim.simulation.undone_fix import UndoneFix, check_with_bug, lost_bug
-from quorker_sim.state_machines.machine import SimulatedMachine
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import warn
-
-if TYPE_CHECKING:
-    from hypothesis.strategies import SearchStrategy
-
-    from quorker import App
+lazy from quorker import App
+lazy from quorker_core.member.state_machine import StateMachine
+lazy from quorker_sim.generators.strategies import custom_cases
+lazy from quorker_sim.programs.app import SimulatedApp
+lazy from quorker_sim.state_machines.machine import SimulatedMachine
 
 
 class Simulation:
@@ -130,7 +124,7 @@ class Simulation:
         allow_real: RealThings = (),
     ) -> None:
         expected = expected_classes(expected_errors)
-        self.subject = _code_of(target).declaring(expected, AllowedReal.read(allow_real))
+        self.code = _code_of(target).declaring(expected, AllowedReal.read(allow_real))
         if type(members) is not int or not 1 <= members <= NODES_MAX:
             raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
         for name, names in (("faults", faults), ("sometimes", sometimes)):
@@ -162,7 +156,7 @@ class Simulation:
 
     # ------------------------------------------------------------------ cases
 
-    def case(self, seed: int) -> Case:
+    def case(self, seed: int) -> UsersCase:
         """Return the settings, faults and requests that a seed draws.
 
         The default mixes gentle and harsh seeds, because some faults hide other bugs. For example,
@@ -185,66 +179,64 @@ class Simulation:
         steps of a request. One such run serves 50 consecutive seeds. If a request has many steps,
         consecutive seeds spread their faults over all of them, and last as long as that takes.
         """
-        return self.subject.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
+        return self.code.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
 
-    def _drawn(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> Case:
+    def _drawn(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> UsersCase:
         case = self._with_faults(seed, faults, members)
-        if not self.subject.steps:
+        if not self.code.steps:
             return case
         if faults not in self._sweeps:
             survey = partial(self._survey, faults)
-            self._sweeps[faults] = Sweeps(self.subject, faults, self._workloads(), survey)
+            self._sweeps[faults] = Sweeps(self.code, faults, self._workloads(), survey)
         return self._sweeps[faults].aimed(case, may_last_longer=not self._duration_ns)
 
     def _survey(self, faults: tuple[FaultKind, ...] | None, seed: int) -> Survey:
         """Run the requests of a seed without faults. This run is no part of a search."""
         case = self._with_requests(seed, self._members, is_gentle=True)
         requests = tuple(step for step in case.subject.custom if step.name in self._workloads())
-        case = self.subject.undisturbed(case.changed(custom=requests))
+        case = self.code.undisturbed(with_custom(case, requests))
         with without_breakpoints():
-            report, cluster = self._run(with_probes(case, self.subject.steps, faults), Trace())
+            report, cluster = self._run(with_probes(case, self.code.steps, faults), Trace())
         return Survey(cluster, report.setup_ns)
 
-    def _with_requests(self, seed: int, members: int, *, is_gentle: bool) -> Case:
-        case = self.subject.case(seed, members)
+    def _with_requests(self, seed: int, members: int, *, is_gentle: bool) -> UsersCase:
+        case = self.code.case(seed, members)
         case = replace(
             stretched(case, self._duration_ns or case.chaos_ns), calm_ns=max(case.calm_ns, self._wait_ns)
         )
         steps = by_time(self._draw_steps(case, is_gentle=is_gentle))
-        return case.changed(custom=steps, simulation=self.reference)
+        return with_reference(with_custom(case, steps), self.reference)
 
-    def _with_faults(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> Case:
-        is_gentle = faults is None and self.subject.is_gentle(seed)
+    def _with_faults(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> UsersCase:
+        is_gentle = faults is None and self.code.is_gentle(seed)
         case = self._with_requests(seed, members, is_gentle=is_gentle)
         if is_gentle:
-            case = self.subject.gentle(case)
+            case = self.code.gentle(case)
             return as_it_happens(within_duration(with_long_faults(case)) if self._duration_ns else case)
-        case = self.subject.with_faults(case, faults)
+        case = self.code.with_faults(case, faults)
         if self._duration_ns:
             case = with_long_faults(case)
-        elif self.subject.has_outages and faults is None:
+        elif self.code.has_outages and faults is None:
             case = with_outage(case)
-        return as_it_happens(self.subject.intensified(case, faults, self._duration_ns))
+        return as_it_happens(self.code.intensified(case, faults, self._duration_ns))
 
-    def _case_like(self, saved: Case, seed: int) -> Case:
+    def _case_like(self, saved: UsersCase, seed: int) -> UsersCase:
         """Return a case with the requests of a seed, and the kinds of faults of a saved case. Those
         include its network, its clocks and its crashes at steps."""
         kinds = tuple(dict.fromkeys(fault.kind for fault in saved.plan))
-        case = self._drawn(seed, kinds, saved.subject.voters)
-        troubled = case.changed(network=saved.network, clocks=saved.clocks, traps=saved.subject.traps)
-        return self.subject.sparing(troubled if is_meaningful(troubled) else case)
+        case = self._drawn(seed, kinds, saved.subject.first_nodes)
+        alike = replace(case, network=saved.network, clocks=saved.clocks, traps=saved.traps)
+        return self.code.sparing(alike if is_meaningful(alike) else case)
 
-    def cases(self) -> SearchStrategy[Case]:
+    def cases(self) -> SearchStrategy[UsersCase]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
-        from quorker_sim.generators.strategies import custom_cases  # Hypothesis is optional
-
-        kinds = self.subject.faults if self._faults is None else self._faults
+        kinds = self.code.faults if self._faults is None else self._faults
         return custom_cases(
-            self.case(0).of(UsersSimulation),
+            self.case(0),
             self._counts(),
-            None if kinds is None else tuple(kinds),
-            has_steps=bool(self.subject.steps),
-        ).map(self.subject.sparing)
+            tuple(kinds),
+            has_steps=bool(self.code.steps),
+        ).map(self.code.sparing)
 
     def _counts(self) -> dict[str, int]:
         """Return, by name, how often a case may run each workload and each custom fault at most."""
@@ -259,14 +251,14 @@ class Simulation:
         counts = self._counts().items()
         return {name: most for name, most in counts if issubclass(_class_of(self._parts[name]), Workload)}
 
-    def _draw_steps(self, case: Case, *, is_gentle: bool) -> Iterator[CustomStep]:
+    def _draw_steps(self, case: UsersCase, *, is_gentle: bool) -> Iterator[CustomStep]:
         # A short run gives its faults a head start.
         first_ms = 0 if self._duration_ns else case.chaos_ns // MS // 4
         for name, most in self._counts().items():
             draw = Stream(case.seed, "custom", name)
             count = draw.between(most // 2, most)
             if issubclass(_class_of(self._parts[name]), Workload):
-                count = self.subject.gentle_requests(case.seed, most) if is_gentle else count or most
+                count = self.code.gentle_requests(case.seed, most) if is_gentle else count or most
             for _ in range(count):
                 at_ns = draw.between(first_ms, case.chaos_ns // MS - 1) * MS
                 yield CustomStep(at_ns, name, draw.between(1, case.subject.clients), draw.below(DRAW_MAX))
@@ -290,6 +282,7 @@ class Simulation:
     def run(self, what: int | Case | str | Path = 0) -> SimulationRun:
         """Run a seed, a case, a replay token or a scenario file once. A violation is stored in the
         returned run, and only its `check` raises. A saved failure may warn with `CourseChanged`."""
+        case: Case
         saved = None
         change = ""
         if isinstance(what, str) and what.startswith(PREFIX):
@@ -345,7 +338,7 @@ class Simulation:
         run, evidence = self._decided(run, evidence)
         if run.violation is not None:
             run.check()
-        if STEERING.examples is None:
+        if not isinstance(STEERING.examples, Search):
             STEERING.examples = Search()
         self._expect_draws(run.case, evidence)
         STEERING.examples.add(Result.of(run, evidence))
@@ -369,13 +362,13 @@ class Simulation:
             evidence.remarks.add("Linearizable was undecided, so fewer requests were tried")
         return run, evidence
 
-    def _with_fewer_requests(self, case: Case) -> Case:
+    def _with_fewer_requests(self, case: UsersCase) -> UsersCase:
         """Keep every second request of each workload, so that fewer calls overlap."""
         steps: list[CustomStep] = []
         for name, part in self._parts.items():
             own = [step for step in case.subject.custom if step.name == name]
             steps += own[::2] if issubclass(_class_of(part), Workload) else own
-        return case if len(steps) == len(case.subject.custom) else case.changed(custom=by_time(steps))
+        return case if len(steps) == len(case.subject.custom) else with_custom(case, by_time(steps))
 
     def run_with_story(self, case: Case) -> SimulationRun:
         # A second run for the story would cost time, and might not fail if chance decides.
@@ -384,13 +377,15 @@ class Simulation:
         return run
 
     def _observe(self, case: Case, story: Story | None = None) -> tuple[SimulationRun, Evidence]:
-        keys = replace(CaseKeys.of(case), simulation=self.reference)
-        check_keys(keys, "case")
-        report, cluster = self._run(keys.case, Trace(story))
+        report, cluster = self._run(self._own(case), Trace(story))
         evidence = cluster.evidence
         return SimulationRun(self, report, cluster.history, cluster.journal, cluster.undecided), evidence
 
-    def _expect_draws(self, case: Case, evidence: Evidence) -> None:
+    def _own(self, case: Case) -> UsersCase:
+        """Return the case with the name of this simulation. Raises `InvalidInput`."""
+        return format_of(case).simulated(case, self.reference, "case")
+
+    def _expect_draws(self, case: UsersCase, evidence: Evidence) -> None:
         """Demand what some seed of a search must draw: the faults, the parts and the situations."""
         if self._faults is None:
             evidence.proofs.expect("no fault struck: run more seeds", met=bool(evidence.struck))
@@ -408,18 +403,17 @@ class Simulation:
     def report(self, case: Case, trace: Trace) -> RunReport:
         """Run a case and return its report. `run_case` calls this method for a case that names a
         simulation."""
-        return self._run(case, trace)[0]
+        return self._run(case.of(UsersSimulation), trace)[0]
 
-    def _run(self, case: Case, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
-        if case.of(UsersSimulation).subject.monotonic_restarts and not self.subject.can_restart_clocks:
-            raise InvalidInput(ONLY_OF_HOSTS.format("monotonic_restarts"))
+    def _run(self, case: UsersCase, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
+        self.code.check(case)
         with self_checks.switched(on=True):
             expect_subject(ref(self))
-            self.subject.prepare(case)
+            self.code.prepare(case)
             with watched(case.seed, trace):
-                report, cluster = self.subject.run(self.subject.sparing(case), trace, self._parts)
+                report, cluster = self.code.run(self.code.sparing(case), trace, self._parts)
         evidence = cluster.evidence
-        if self.subject.sparing(case) != case:
+        if self.code.sparing(case) != case:
             evidence.orders.expect(
                 "this case has faults or wrong clocks for a spared host, so they were moved or left out: "
                 "name another host, or take it out of `spared`"
@@ -435,7 +429,7 @@ class Simulation:
             demands.expect(NO_SUCCESS, met=is_aimed or not evidence.is_fruitless)
         return replace(report, demands=dict(demands)), cluster
 
-    def judge(self, case: Case, *, repeats: bool, is_suspect: bool = False) -> Result:
+    def judge(self, case: UsersCase, *, repeats: bool, is_suspect: bool = False) -> Result:
         # A search calls this for each case. It repeats every failure, and some runs that pass.
         run, evidence = self._decided(*self._observe(case))
         self._expect_draws(case, evidence)
@@ -444,7 +438,7 @@ class Simulation:
     def _result_of(
         self, run: SimulationRun, evidence: Evidence, *, repeats: bool, is_suspect: bool = False
     ) -> Result:
-        may_repeat = self.subject.is_repeated or self.requires_determinism or is_suspect
+        may_repeat = self.code.is_repeated or self.requires_determinism or is_suspect
         if may_repeat and (repeats or run.violation is not None):
             judged = run.repeated()
             run = judged if self.requires_determinism else run
@@ -516,7 +510,7 @@ class Simulation:
         SeedRuns(self, search, replace(budget, seeds=chain(needed, seeds)), simulation_at).run()
         if goes_on and search.runs:
             self._go_on(search, budget.is_stopped)
-        search.conclude(self.subject.blind_spots(self._faults), 0 if budget.is_stopped() else len(needed))
+        search.conclude(self.code.blind_spots(self._faults), 0 if budget.is_stopped() else len(needed))
 
     def _go_on(self, search: Search, is_stopped: Callable[[], bool] = lambda: False) -> None:
         """Run further seeds while a short search lacks something that chance may have withheld.
@@ -527,7 +521,7 @@ class Simulation:
         while (seed := search.further_seed()) is not None and not is_stopped():
             search.add(self.judge(self.case(seed), repeats=False))
         if search.failure is None and not (search.has_plain_run or is_stopped()):
-            run, evidence = self._observe(self.subject.sparing(self._drawn(0, None, self._members)))
+            run, evidence = self._observe(self.code.sparing(self._drawn(0, None, self._members)))
             if run.violation is not None:
                 search.add(self._result_of(run, evidence, repeats=False))
 
@@ -632,10 +626,9 @@ class Simulation:
             return search
         has_trapped = "crash at a step" in search.struck
         if seeds is None:
-            usual = SEEDS_MIN if saved.case.subject.has_production_code else SEEDS
-            seeds = usual if with_bug is None else 0
+            seeds = self.code.regression_seeds if with_bug is None else 0
         if seeds:
-            self._search_like(saved.case, seeds, search)
+            self._search_like(self._own(saved.case), seeds, search)
         elif with_bug is None:
             require_tested([*search.gaps, UNDECIDED] if search.undecided else search.gaps)
             require_tested([NO_SUCCESS] if search.calls and not search.calls["ok"] else [])
@@ -649,7 +642,7 @@ class Simulation:
             warn(warning)
         return search
 
-    def _search_like(self, saved: Case, seeds: int, search: Search) -> None:
+    def _search_like(self, saved: UsersCase, seeds: int, search: Search) -> None:
         """Add seeds with the saved kinds of faults, because an edit may have moved the bug. The
         situations of `sometimes` may need other faults, so they are not demanded."""
         __tracebackhide__ = True
@@ -696,8 +689,6 @@ def _code_of(target: Any) -> SimulatedCode:
         raise InvalidInput(f'the target is {target!r}: wrap programs, as in Programs({{"web": main}})')
     if isinstance(target, type) or not hasattr(target, "task_queues"):
         return SimulatedMachine(target)
-    from quorker_sim.programs.app import SimulatedApp  # imported late, because importing it is slow
-
     return SimulatedApp(target)
 
 

@@ -22,12 +22,13 @@ from quorker_core.errors import StorageFailed
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.wire.instance import INSTANCE_BYTES
-from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.overlapping_faults import Overlaps
 from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.cluster.cases.lease_situations import Trouble
-from quorker_sim.cases.overlapping_faults import Overlaps
 from quorker_sim.cluster.cases.subjects import OnStack
-from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem, Image
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.stack_engine.history_disk import HistoryDisk
 from quorker_sim.stack_engine.lessons import Lessons
 from quorker_sim.stack_engine.troubles import NO_TROUBLES, Troubles
@@ -35,6 +36,7 @@ from quorker_sim.stack_engine.wiretap import Description, Wiretap
 from quorker_sim.stories.events import ENDS, NOTHING, EventData, EventKind, Note
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
 from quorker_sim.world.units import MS, SECOND, US
@@ -155,7 +157,7 @@ class Site:
         self.ended_ns = self.run_ns()
         self.is_over = True
         if self.trace.story is not None and not self.case.subject.has_users_code:
-            self.trace.story.facts.is_cut_off = self.violation is not None
+            facts_of(self.trace.story).is_cut_off = self.violation is not None
         self.course.cancel()
 
 

@@ -3,7 +3,7 @@
 import errno
 from typing import Final
 
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.repairs import RESTART_SECONDS
 

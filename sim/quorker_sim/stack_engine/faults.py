@@ -9,13 +9,12 @@ from typing import Any, Final
 
 import trio
 
-from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
 from quorker_sim.cases.fault_targets import draws_of, links_across, peer_of, unseen
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, describe_fault
-from quorker_sim.world.crash_states import UNLIMITED
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.stack_engine.devices import Harm, Process
 from quorker_sim.stack_engine.disk_errors import fail_next
@@ -23,6 +22,7 @@ from quorker_sim.stack_engine.repairs import DirectoryCopy, damage_files
 from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
+from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION, mix

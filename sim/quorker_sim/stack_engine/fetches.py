@@ -7,8 +7,8 @@ import trio
 
 from quorker_core.errors import OperationError
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import Op
 from quorker_sim.client_requests.scripts import OFFERED, POLL_MS, settlement
+from quorker_sim.cluster.cases.operations import Op
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import LeaseLost
 from quorker_transport.hangfire_api.storage import StorageConnection

@@ -6,7 +6,6 @@ run that hangs, and takes away all shields. If a task ignores even that, the det
 error in the loop, so that `trio.run` abandons its tasks.
 """
 
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -14,9 +13,10 @@ from typing import Any, Final
 import trio
 from trio.lowlevel import Task
 
-from quorker_sim.cases.case import DURATION_MAX_NS
+from quorker_sim.cases.faults import DURATION_MAX_NS
 from quorker_sim.cluster.cases.long_work import waiting_ns
 from quorker_sim.stack_engine.devices import Site
+from quorker_sim.world.stuck import RUNTIMES
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
@@ -26,7 +26,6 @@ SPARE_SECONDS: Final = 60  # for processes to unwind after the run
 TURNS_MAX: Final = 1_000_000  # the most iterations of trio's loop in one simulated second
 TURNS_TO_UNWIND: Final = 1_000
 PLACES_NAMED: Final = 4
-RUNTIMES: Final = sys.stdlib_module_names | {"trio", "anyio", "outcome"}
 
 
 class RunAbandoned(Exception):

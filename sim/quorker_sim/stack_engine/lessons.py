@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from quorker_sim.cases.case import Lesson
+from quorker_sim.cases.report import Lesson
 from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS, Safeguard
 from quorker_sim.world.violation import Violation
 

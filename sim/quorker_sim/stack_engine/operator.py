@@ -14,7 +14,8 @@ from quorker_core.member import restore
 from quorker_core.member.membership_changes import Action, MemberChange, table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT, Position
 from quorker_core.timing import CALL_SECONDS
-from quorker_sim.cases.case import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.stack_engine.backups import restore_cluster, take_backup
 from quorker_sim.stack_engine.devices import SECRET, Computer, Process
 from quorker_sim.stack_engine.oracles.member_changes import (
@@ -31,7 +32,6 @@ from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.workload import TakenBackup
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.phrases import format_members, listed
 from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.randomness import Stream

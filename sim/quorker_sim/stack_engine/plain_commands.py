@@ -17,11 +17,13 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.client_requests.enqueues import EnqueuingClient
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead, unrecorded
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, Requests, StoreRequests
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.stories.narration.naming import caller_in
+from quorker_sim.cluster.stories.words import asked_about, asked_to, format_record
 from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stack_engine.cancellation import CallCancelled, cancellable
@@ -32,10 +34,8 @@ from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.worker import RESTART_SECONDS, TaskRunner
 from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
-from quorker_sim.stories.calls import caller_in
 from quorker_sim.stories.events import Note, Trait
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.cluster.stories.words import asked_about, asked_to, format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation

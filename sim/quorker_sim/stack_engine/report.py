@@ -2,8 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-from quorker_sim.cases.case import RunReport
-from quorker_sim.stories.ending import collection_paused, end_story, missed_in
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.stories.ending import tell_violation
+from quorker_sim.stories.ending import collection_paused, missed_in
 
 if TYPE_CHECKING:
     from quorker_sim.stack_engine.run import StackRun
@@ -19,8 +20,7 @@ def report_of_real(cluster: StackRun) -> RunReport:
     committed = cluster.stack.committed
     violation = site.violation
     sometimes = dict(sorted(site.sometimes.items()))
-    if violation is not None and trace.story is not None:
-        end_story(trace.story, violation, case)
+    tell_violation(trace.story, violation, case)
     return RunReport(
         case=case,
         digest=trace.digest(),

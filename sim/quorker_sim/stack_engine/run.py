@@ -12,9 +12,12 @@ import trio
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
-from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.faults import Fault
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.long_work import waiting_ns
 from quorker_sim.cluster.cases.subjects import OnStack
+from quorker_sim.cluster.stories.recordings.replay import replay
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.faults import Strike
@@ -25,7 +28,6 @@ from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.troubles import Troubles, stretched
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stories.events import RUN, EventKind
-from quorker_sim.cluster.stories.recordings.replay import replay
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.units import SECOND

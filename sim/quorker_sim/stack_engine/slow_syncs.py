@@ -15,11 +15,11 @@ from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.identity import IDENT, decode_identity
 from quorker_core.errors import CorruptionError
 from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
-from quorker_sim.world.crash_states import Image
+from quorker_sim.cluster.stories.facts import facts_of, sectors_of_log
 from quorker_sim.disks.damage import LOG
 from quorker_sim.stack_engine.devices import Computer, Process, Site
 from quorker_sim.stories.events import EventKind, Note
-from quorker_sim.cluster.stories.facts import sectors_of_log
+from quorker_sim.world.crash_states import Image
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
@@ -71,7 +71,7 @@ class MemberProcess(Process):
         if story is not None and all(sectors_of_log(unsynced, image)):
             with suppress(CorruptionError):
                 identity = decode_identity(image.get(IDENT) or b"", IDENT)
-                story.facts.on_disk_crashed(self.name.number, identity.dir_uuid, unsynced, image)
+                facts_of(story).on_disk_crashed(self.name.number, identity.dir_uuid, unsynced, image)
         return image
 
     def perf_counter(self) -> float:

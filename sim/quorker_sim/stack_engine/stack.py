@@ -21,8 +21,10 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.membership_changes import table_in
 from quorker_core.raft.messages import CONFIG_KINDS, Entry
-from quorker_sim.cases.case import ClockKnobs, FaultKind, JobsKnobs, lowest_served
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import later_workers
+from quorker_sim.cluster.cases.knobs import JobsKnobs, lowest_served
 from quorker_sim.cluster.cases.lease_situations import Trouble
 from quorker_sim.cluster.cases.stack_times import lease_ms_of, member_lease_ms_of
 from quorker_sim.stack_engine.devices import SECRET, Computer, Harm, Process, Site

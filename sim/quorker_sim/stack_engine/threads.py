@@ -26,6 +26,7 @@ from typing import Any, Final
 import outcome
 import trio
 
+from quorker_sim.world.acting_frame import ACTING_FOR
 from quorker_sim.world.stuck import Stuck, hang_in, is_in_debugger
 from quorker_transport.machine import REAL, running_on
 
@@ -40,7 +41,6 @@ _queues_at_end: Final[ContextVar[Any]] = ContextVar("queues_at_end", default=Non
 _get: Final[Any] = vars(SimpleQueue)["get"]
 _put: Final[Any] = vars(SimpleQueue)["put"]
 _get_ident: Final = threading.get_ident
-_served: Final[list[int]] = []  # the threads for which the loop is making a call
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -251,15 +251,13 @@ def in_loop[T](call: Callable[[], T]) -> T:
 
 
 def _serve(ident: int, call: Callable[[], object]) -> object:
-    _served.append(ident)
+    ACTING_FOR.append(partial(_frame_of, ident))
     try:
         return call()
     finally:
-        _served.pop()
+        ACTING_FOR.pop()
 
 
-def acting_frame() -> FrameType:
-    """Return the caller's frame, or that of the thread for which the loop makes the call."""
-    if _served and not is_simulated_thread():
-        return sys._current_frames()[_served[-1]]  # pyright: ignore[reportPrivateUsage]
-    return sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
+def _frame_of(ident: int) -> FrameType | None:
+    """Return the frame of the thread for which the loop makes a call, unless another thread asks."""
+    return None if is_simulated_thread() else sys._current_frames()[ident]  # pyright: ignore[reportPrivateUsage]

@@ -12,7 +12,7 @@ import trio
 
 from quorker_core.errors import OperationError
 from quorker_core.member.membership_changes import Action, MemberChange
-from quorker_sim.cases.case import Op
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.operator import POLL_SECONDS, Operator
 from quorker_sim.stack_engine.oracles.member_changes import (

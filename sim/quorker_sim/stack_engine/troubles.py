@@ -11,7 +11,8 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorker_core import timing
-from quorker_sim.cases.case import HOUR_MS, Case
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import HOUR_MS
 from quorker_sim.cluster.cases.lease_situations import CALL_SECONDS
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_transport.member.config import SNAPSHOT_ENTRIES

@@ -11,16 +11,16 @@ from quorker_core.wire.frames import TAG_BYTES, FrameReader, WireLimits
 from quorker_core.wire.grant_flow import NoticeReceiver
 from quorker_core.wire.notices import GRANT_KINDS, grants_in
 from quorker_core.wire.records import unpack
-from quorker_sim.stories.events import Message
-from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.cluster.stories.words import (
     Forwarded,
     format_read,
-    format_value,
     line_message,
     message_details,
     message_to,
 )
+from quorker_sim.stories.events import Message
+from quorker_sim.stories.foreign_text import recognized
+from quorker_sim.stories.words import format_value
 from quorker_sim.world.text import fill
 
 Description: TypeAlias = tuple[Message, dict[str, Any]]  # the data and the details of an event

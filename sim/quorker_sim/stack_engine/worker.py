@@ -23,19 +23,19 @@ from quorker.worker.worker import serve_jobs
 from quorker_core.errors import NotApplied, QuorkerError
 from quorker_core.jobs.commands.catalogue import Command, JobGrant
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import QUEUES, Op
-from quorker_sim.cluster.cases.long_work import CUT_SHORT
 from quorker_sim.client_requests.enqueues import POISON, RETRIES, is_cut_short
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.client_requests.scripts import disturbs_fetches, lock_wait_ms, resource_of
+from quorker_sim.cluster.cases.long_work import CUT_SHORT
+from quorker_sim.cluster.cases.operations import QUEUES, Op
+from quorker_sim.cluster.stories.facts import name_in
+from quorker_sim.cluster.stories.holders import fetch_of, lock_on
 from quorker_sim.stack_engine.app_support import Members
 from quorker_sim.stack_engine.cancellation import cancellable
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.oracles.jobs import Checks
 from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.stack_engine.prefetch_runs import PrefetchRuns
-from quorker_sim.cluster.stories.facts import name_in
-from quorker_sim.cluster.stories.holders import fetch_of, lock_on
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.transaction import LeasedJob

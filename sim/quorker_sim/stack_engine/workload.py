@@ -8,7 +8,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import Op
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.stack_engine.devices import Process
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node

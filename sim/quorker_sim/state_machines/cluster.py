@@ -12,15 +12,16 @@ from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
-from quorker_sim.cases.case import Case, Op
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.cases.subjects import OnCore
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.members.membership import check_addresses
-from quorker_sim.core_engine.phases import Recovery
 from quorker_sim.core_engine.with_clients import ClientCluster
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.oracles.state_machine_rules import check_equal
+from quorker_sim.sans_io.nodes_run import Recovery
 from quorker_sim.state_machines.client import MachineClient
 from quorker_sim.state_machines.node import MachineNode
 from quorker_sim.stories.trace import Trace

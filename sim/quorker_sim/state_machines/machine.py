@@ -18,16 +18,22 @@ from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import MachineError, StateMachine, SwitchCode, versions_of
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
-from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, RunReport
+from quorker_sim.cases.case import Case, UsersCase
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP
 from quorker_sim.cluster.cases.subjects import SimulationOnCore
-from quorker_sim.core_engine.members.host import leader_of
-from quorker_sim.core_engine.report import report_of
+from quorker_sim.cluster.cases.variants import OF_VERSIONS, turned_into
 from quorker_sim.cluster.generators.cases import Profile, jobs_case
-from quorker_sim.harness.sans_io_stage import FastStage
+from quorker_sim.cluster.generators.faults import kinds_of_faults
+from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.world import SimWorld
+from quorker_sim.core_engine.report import report_of
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Resolve, Timeline
 from quorker_sim.harness.refusals import refusal
+from quorker_sim.harness.sans_io_stage import SansIoStage
 from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.harness.user_lines import class_and_line
 from quorker_sim.scenario_files.limits import ONLY_OF_HOSTS
@@ -46,24 +52,25 @@ PROFILE: Final = Profile(
 
 def machine_case(seed: int, members: int) -> Case[SimulationOnCore]:
     """Return the settings and built-in faults that a seed draws for a state machine."""
-    case = jobs_case(seed, replace(PROFILE, sizes=(members,))).turned_into(SimulationOnCore)
-    changes = tuple(op for op in case.subject.ops if op.kind in OF_MEMBERSHIP)
-
-    jobs = (
-        replace(case.subject.jobs, colocated=0) if changes else case.subject.jobs
-    )  # A removed member stops.
-    return case.changed(
-        raft=replace(case.subject.raft, pre_vote=True, check_quorum=True),
+    case = turned_into(jobs_case(seed, replace(PROFILE, sizes=(members,))), SimulationOnCore)
+    drawn = case.subject
+    changes = tuple(op for op in drawn.ops if op.kind in OF_MEMBERSHIP)
+    subject = replace(
+        drawn,
+        raft=replace(drawn.raft, pre_vote=True, check_quorum=True),
         ops=changes,
-        jobs=jobs,
+        jobs=replace(drawn.jobs, colocated=0) if changes else drawn.jobs,  # A removed member stops.
         dead_in_calm=0,
-        calm_ns=CALM_NS,
         prompt=False,
-        events_max=10 * case.events_max,
     )
+    return replace(case, subject=subject, calm_ns=CALM_NS, events_max=10 * case.events_max)
 
 
 class SimulatedMachine(SimulatedCode):
+    faults = tuple(
+        kind for kind in kinds_of_faults(jobs=True, files=False, spares=0) if kind not in OF_VERSIONS
+    )
+
     def __init__(self, machine: type[StateMachine]) -> None:
         self._machine = machine
 
@@ -76,12 +83,24 @@ class SimulatedMachine(SimulatedCode):
         Guard(allow_real.allows, _calling_machine, refuse).run(partial(check_machine, self._machine))
         return super().declaring(expected_errors, allow_real)
 
-    def case(self, seed: int, members: int) -> Case:
+    def case(self, seed: int, members: int) -> UsersCase:
         return machine_case(seed, members)
 
-    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+    def check(self, case: UsersCase) -> None:
+        super().check(case)
         if case.network.outlive_ppm:
             raise InvalidInput(ONLY_OF_HOSTS.format("network.outlive"))
+        if not isinstance(case.subject, SimulationOnCore):
+            raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
+
+    def may_shrink(self, case: Case, smaller: Case) -> bool:
+        """Faster heartbeats would clutter the story."""
+        before, after = (each.of(SimulationOnCore).subject.raft for each in (case, smaller))
+        return before.heartbeat_ms == after.heartbeat_ms
+
+    def run(
+        self, case: UsersCase, trace: Trace, parts: Mapping[str, Part]
+    ) -> tuple[RunReport, SimulatedCluster]:
         guard = Guard(
             self.allow_real.allows, _calling_machine, partial(refusal, ADVICE), self.expected_errors
         )
@@ -104,12 +123,12 @@ def _judge(expected: tuple[ExpectedError, ...], counts: Counter[str], error: Mac
     counts[class_and_line(cause)] = 1  # The members and the oracles repeat each call many times.
 
 
-class MachineRun(MachineCluster, FastStage[MachineNode]):
+class MachineRun(MachineCluster, SansIoStage[SimWorld, MachineNode]):
     """Runs one case of a state machine."""
 
     def __init__(
         self,
-        case: Case,
+        case: UsersCase,
         trace: Trace,
         machine: type[StateMachine],
         parts: Mapping[str, Part],
@@ -117,8 +136,6 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
         guard: Guard,
     ) -> None:
         self._guard = guard
-        if case.subject.has_production_code:
-            raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
         super().__init__(case.of(SimulationOnCore), trace, machine)
         self._handle = _MachineHandle(self)
         self.timeline = Timeline(self, self._handle, parts, resolve)
@@ -136,14 +153,21 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
 
     def begin_chaos(self) -> None:
         super().begin_chaos()
+        for node in self.nodes.values():
+            node.disk.knobs = self.case.disk
+            if node not in self.first_nodes:
+                node.start()
         for op in self.case.subject.ops:
             self.schedule(replace(op, at_ns=self.world.kernel.now + op.at_ns))
+
+    def begin_fault(self, fault: Fault, position: int | None) -> None:
+        self.nemesis.schedule(fault, position)
 
     def live(self) -> None:
         self._guard.run(self._live)
 
     def _live(self) -> None:
-        super().live()
+        self.follow_timeline()
         self.journal.saved = self._final_state()
         named = {call.request[1] for call in self.journal.changes if call.request[0] == SwitchCode.OP}
         switches = self._handle.evidence.switches
@@ -173,7 +197,7 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
 
 class _MachineHandle(SimulatedCluster):
     def __init__(self, run: MachineRun) -> None:
-        super().__init__(run.case, run.world.kernel, run.world.trace.story)
+        super().__init__(run.case.of(SimulationOnCore), run.world.kernel, run.world.trace.story)
         self._run = run
         self.journal = run.journal
 

@@ -19,6 +19,7 @@ from quorker_core.member.state_machine import (
 )
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import NodeId
+from quorker_sim.cluster.stories.words import format_machine_reply
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
@@ -26,7 +27,7 @@ from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.oracles.state_machine_rules import CheckedMachine, call_words
 from quorker_sim.oracles.true_answers import SimQuery
-from quorker_sim.cluster.stories.words import format_machine_reply, format_value
+from quorker_sim.stories.words import format_value
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.text import Tag, fill, tagged
 

@@ -2,6 +2,5 @@
 
 `trace` keeps the digest of a run, and `story` its `events` with their causes. `explain` and
 `outline` choose the events that led to a failure, and `questions` has the tables of calls, leaders
-and leases. `narration` writes the sentences of a replay, `pictures` draws with matplotlib, and
-`diagram` writes the HTML timeline. `recordings` makes a story from the recordings of real members.
+and leases. `pictures` draws with matplotlib, and `diagram` writes the HTML timeline.
 """

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorker_sim.cases.case import Case
 from quorker_sim.world.phrases import LONG_RUN_NS, counted, format_duration, listed
 from quorker_sim.world.process_ids import ProcessId
 
@@ -50,11 +49,6 @@ class CallRecord:
     @property
     def wait_ns(self) -> int | None:
         return None if self.returned_ns is None else self.returned_ns - self.called_ns
-
-
-def caller_in(case: Case) -> str:
-    """Name whoever makes a call. In a deployment, "the client" is the process that is no worker."""
-    return "the caller" if case.subject.callers else "the client"
 
 
 def made(calls: Sequence[CallRecord]) -> list[CallRecord]:

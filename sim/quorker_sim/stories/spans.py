@@ -38,7 +38,7 @@ def spans_of(story: Story) -> list[StorySpan]:
             spans.take(event)
     spans.end_all()
     # A real client starts like a member, but has no terms.
-    done = (each for each in spans.done if each.kind != "life" or each.lane not in story.facts.hosts)
+    done = (each for each in spans.done if each.kind != "life" or each.lane not in story.facts.homes)
     return sorted(done, key=lambda span: (span.from_ns, span.number, span.kind))
 
 

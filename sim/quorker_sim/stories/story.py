@@ -8,7 +8,7 @@ simulator, so recordings of real members become stories too.
 from collections.abc import Callable, Iterable
 from copy import copy
 from functools import wraps
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.stories.calls import CallRecord
@@ -23,15 +23,11 @@ from quorker_sim.stories.events import (
     Note,
     StoryEvent,
 )
-from quorker_sim.cluster.stories.facts import Facts
-from quorker_sim.cluster.stories.holders import Ledger
 from quorker_sim.stories.names import Names
+from quorker_sim.stories.subject_records import SessionHolders, SubjectRecords
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.violation import Reference, plain_name
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 ARRIVES: Final = frozenset({EventKind.DELIVER, EventKind.OPERATION, EventKind.PAUSE, EventKind.RESUME})
 """These kinds of events come from outside a process, so they do not depend on its earlier
@@ -65,7 +61,7 @@ class Story:
         self.marks: list[StoryEvent] = []  # rare situations; each has the number of the event before it
         self.calls: list[CallRecord] = []
         self.names = Names()
-        self.ledger: Ledger | None = None  # set when a scenario is narrated
+        self.ledger: SessionHolders | None = None  # set when a scenario is narrated
         self.is_of_programs = False
         self.is_of_hosts = False
         self.client_lane = ""  # of the client of a deployment, which is no worker
@@ -80,7 +76,7 @@ class Story:
         self.taken: tuple[int, ...] = ()
         self.now: Callable[[], int] = lambda: 0
         self.sink: Callable[[str], None] | None = None
-        self.facts = Facts(lambda: self.now())  # the simulator replaces `now`
+        self.facts = SubjectRecords()  # A subject that records more replaces it.
         self._pending: tuple[str, str] | None = None
         self._open_calls: dict[Detail, CallRecord] = {}  # of workloads, by the event that began each
         self._faults: list[StoryEvent] = []  # those that may still last
@@ -224,7 +220,7 @@ class Story:
         if self.sink is not None:
             self.sink(line_of(self[number]))
 
-    def within(self, act: Callable[P, T]) -> Callable[P, T]:
+    def within[**P, T](self, act: Callable[P, T]) -> Callable[P, T]:
         """Wraps `act`, so that events which it records later have the current event as their cause.
         `inspect.unwrap` returns `act`."""
         cause = self.cause

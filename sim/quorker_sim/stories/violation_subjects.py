@@ -13,7 +13,7 @@ from typing import Final
 from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait
 from quorker_sim.stories.foreign_text import pattern_for
 from quorker_sim.stories.story import Story
-from quorker_sim.cluster.stories.words import Replied
+from quorker_sim.stories.words import Replied
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, tagged_parts
 from quorker_sim.world.violation import Reference

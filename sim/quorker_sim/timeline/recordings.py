@@ -13,9 +13,10 @@ import trio
 from msgspec import msgpack
 
 from quorker_core.errors import CorruptionError, InvalidInput
-from quorker_core.wire.recording import MAGIC, read_recording
-from quorker_sim.stories.diagram import NoStory, read_story
+from quorker_core.wire.recording import read_recording
+from quorker_core.wire.recording_magic import MAGIC
 from quorker_sim.cluster.stories.recordings.story import merged, tell
+from quorker_sim.stories.diagram import NoStory, read_story
 from quorker_sim.stories.story import Story
 from quorker_sim.timeline.picture import Picture, picture_of
 

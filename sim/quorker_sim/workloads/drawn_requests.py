@@ -13,13 +13,14 @@ from typing import Final
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
-from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.enqueues import POISON
 from quorker_sim.client_requests.store import OUTCOME_MS, K, Requester, Requests, Ways
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cluster.stories.facts import EDITED, name_in
 from quorker_sim.oracles.general.calls import enqueued_by
 from quorker_sim.scenario_files.case_codec import TypeHint
-from quorker_sim.cluster.stories.facts import EDITED, name_in
 from quorker_sim.workloads.store_alone.commands import DrawnCommands
 from quorker_sim.workloads.store_alone.declarations import fields_of
 from quorker_sim.workloads.store_alone.values import DURABLE

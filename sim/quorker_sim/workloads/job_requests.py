@@ -10,11 +10,13 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.client_requests.store import K, Made, Requester, Requests, Ways
-from quorker_sim.oracles.model.malformed_commands import DURATION_MAX, EXTREME, MALFORMED
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.cluster.stories.facts import EDITED
+from quorker_sim.oracles.model.malformed_commands import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.world.randomness import Stream
 
 OF_CHAINS: Final[tuple[ON, ...]] = ("success", "any", "any", "deleted")

@@ -10,6 +10,7 @@ from quorker_sim.world.violation import Violation
 
 DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd")
 FRAMES_SHOWN: Final = 12
+RUNTIMES: Final = sys.stdlib_module_names | {"trio", "anyio", "outcome"}
 
 
 class Hang(Violation):

@@ -8,6 +8,7 @@ from traceback import walk_tb
 from typing import Final, Self, TypeAlias, TypedDict, Unpack, cast
 
 from quorker.isolation import Finding
+from quorker_core.errors import InvalidInput
 
 Reference: TypeAlias = tuple[str, int | str]  # a key of `About` and one value
 
@@ -140,3 +141,8 @@ def violation_of(error: BaseException) -> Violation:
 def budget_spent(events: str) -> Violation:
     """Return the violation of a run that has used up `events_max` with these events."""
     return Violation("event budget", f"{events}; if the run is only long or busy, raise `events_max`")
+
+
+class Misfit(InvalidInput):
+    """Says that a case does not fit the code that it runs. It may end a run that has begun, and is
+    no violation."""

@@ -6,7 +6,10 @@ from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.clocks import CLOCKS_KEY, clock_differences
 from quorker_sim import run
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 from tests.support.lone_store import LoneStore

@@ -22,7 +22,8 @@ from quorker_core.jobs.schedules.commands import AdvanceRecurring, SetRecurring
 from quorker_core.member.log_time import batch_in
 from quorker_core.session import RENEW_SHARE
 from quorker_jepsen_like.waiting import wait_until
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster

@@ -35,11 +35,13 @@ from quorker_jepsen_like.real.requests import FullWorkload
 from quorker_jepsen_like.real.run import run_real
 from quorker_jepsen_like.real.verdict import judge
 from quorker_jepsen_like.real.workers import separate_workers
-from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_targets import links_across, links_cut_by
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
-from quorker_sim.scenario_files.case_codec import slots_of_op
+from quorker_sim.cluster.files.codec import slots_of_op
 from quorker_sim.cluster.files.real_processes import (
     FAULTS,
     NOT_BUILT,
@@ -48,6 +50,7 @@ from quorker_sim.cluster.files.real_processes import (
     obstacles,
     require_possible,
 )
+from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.scenario_files.scenario import Scenario, load, shipped
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.world.process_ids import client_id

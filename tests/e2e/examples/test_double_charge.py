@@ -10,7 +10,7 @@ import pytest
 
 from quorker import App
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.world.units import MS
 from tests.sim.programs.planted import count, tally

@@ -12,7 +12,10 @@ from quorker_sim.campaigns.pairs import (
     features_of,
     possible_pairs,
 )
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 

@@ -11,10 +11,12 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.commands import replay
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.scenario import ExpectedOutcome, load
+from quorker_sim.scenario_files.heading import ExpectedOutcome
+from quorker_sim.scenario_files.scenario import load
 from quorker_sim.workloads.profiles import expand
 
 pytestmark = pytest.mark.slow

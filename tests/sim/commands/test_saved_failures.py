@@ -15,7 +15,8 @@ import pytest
 import quorker_sim
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
-from quorker_sim.scenario_files.scenario import Found, load, parse, save
+from quorker_sim.scenario_files.heading import Found
+from quorker_sim.scenario_files.scenario import load, parse, save
 from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.verification.guarantees.seed_campaign import FailedSeed, write_failure
 from quorker_sim.verification.mutants.catalogue import MUTANTS

@@ -11,7 +11,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.commands.fuzz import _size_of
 from quorker_sim.scenario_files.scenario import load

@@ -9,9 +9,12 @@ import pytest
 from quorker_core.member.member import Member
 from quorker_core.raft import core, election
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, Fault, FaultKind, RaftKnobs, RunReport
-from quorker_sim.cases.fault_rules import obstacle
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore
+from quorker_sim.cluster.cases.variants import obstacle
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always
 from quorker_sim.workloads.profiles import PROFILES, expand

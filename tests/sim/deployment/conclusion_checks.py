@@ -12,6 +12,8 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from quorker_sim.cluster.cases.deployments.faults import RETRIES_AWAITED_MS
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.holders import ledger_of
 from quorker_sim.deployment.ending import Ending
 from quorker_sim.experiments.experiment import recorded_run
 from quorker_sim.scenario_files.scenario import parse
@@ -177,7 +179,7 @@ def of_jobs(result, story):
 def wait_in_vain(result, name):
     """Return how long a job that never started was due and stored, or its slot had come."""
     (job,) = (each for each in result.jobs() if each["story_job"] == name)
-    stored_ms = result.story.ledger.created[job["job"]][0] / 1e6
+    stored_ms = ledger_of(result.story).created[job["job"]][0] / 1e6
     is_of_slot = job["task"] == SCHEDULED_TASK and job["call"] is None
     return end_of(result, job) - (job["due_ms"] if is_of_slot else max(job["due_ms"], stored_ms))
 
@@ -206,7 +208,7 @@ def of_parts(result, job, parts):
     for part in attempts:
         if not any(hold["from_ms"] <= part["to_ms"] and part["from_ms"] <= hold["to_ms"] for hold in holds):
             yield f"no worker holds the job in {part}"
-    commits_ms = [each.at_ns / 1e6 for each in result.story.facts.committed]
+    commits_ms = [each.at_ns / 1e6 for each in facts_of(result.story).committed]
     for part in (each for each in parts if "leader that can commit" in each["text"]):
         if any(part["from_ms"] < at_ms < part["to_ms"] for at_ms in commits_ms):
             yield f"the cluster commits in {part}"

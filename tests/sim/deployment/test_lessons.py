@@ -5,10 +5,11 @@ import pytest
 from quorker.cli import main
 from quorker_sim import NotTested, run, sweep
 from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.pictures.torn_write import _recovery
 from quorker_sim.verification.mutants.catalogue import with_bug
-from tests.sim.deployment.test_runs import WRITES, at, leases, starts
 from tests.sim.cluster.files.test_deployments import file
+from tests.sim.deployment.test_runs import WRITES, at, leases, starts
 
 pytestmark = pytest.mark.slow
 
@@ -117,9 +118,9 @@ def test_damaged_member_notices_the_damage_and_votes_again_after_it_has_caught_u
 def test_torn_power_cut_tears_a_write_with_each_seed(seed):
     burst = at(1, "enqueue", every="0s", times=30)
     result = run(file(burst, at(1, "power-cut", torn=True, for_="1s")), seed).check()
-    (torn,) = result.story.facts.torn_writes
+    (torn,) = facts_of(result.story).torn_writes
     assert torn.member == 1
-    written = len(result.story.facts.log_at(1, torn.at_ns)[0])
+    written = len(facts_of(result.story).log_at(1, torn.at_ns)[0])
     assert _recovery(result.story, torn)[0] == written - 1, "the picture shows that the torn entry is gone"
     assert [job["state"] for job in result.jobs()] == 30 * ["Succeeded"]
 

@@ -8,7 +8,7 @@ from quorker_core.disk import recovery, set_aside
 from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import HardState
-from quorker_sim.cases.case import DiskKnobs
+from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.disks import damaged_copies
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.runner.any_case import run_case

@@ -13,13 +13,14 @@ from quorker_core.disk.identity import IDENT
 from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
-from quorker_sim.cases.case import DiskKnobs, Fault, FaultKind
-from quorker_sim.world.crash_states import ForgetfulFileSystem
+from quorker_sim.cases.devices import DiskKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.disks.damage import make_stale, misdirect, proven, rot, spoil_snapshot
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.profiles import FILES, SHORT, expand
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.cases.case import DiskKnobs
+from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.disks.record_disk import WRITE_MAX_NS, DurableLog, SimDisk
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS, SECOND

@@ -17,11 +17,15 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, SimulationOnCore
 from quorker_sim.experiments.views import DOWN
+from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
 from quorker_sim.scenario_files.replay_tokens import case_of
-from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, load
+from quorker_sim.scenario_files.scenario import Scenario, load
 from quorker_sim.stories.events import EventKind
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted

@@ -10,11 +10,11 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, NotTested, Simulation, Workload, run
-from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.long_work import waiting_ns
-from quorker_sim.harness.injection import Injection
 from quorker_sim.cluster.files.real_processes import obstacles
+from quorker_sim.harness.injection import Injection
 from quorker_sim.scenario_files.scenario import dump, parse, save
 from quorker_sim.stories.diagram import content_of
 

@@ -17,10 +17,10 @@ from quorker_sim import run
 from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
 from quorker_sim.cluster.cases.oracle_names import LOSSES
 from quorker_sim.commands.run import run as run_command
-from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
 from quorker_sim.experiments.playground.page import WORK_MAX, PlaygroundPage
+from quorker_sim.experiments.playground.session import Playground
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.scenario_files.untested import misses
 from quorker_sim.stories.events import EventKind

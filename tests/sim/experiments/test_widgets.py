@@ -8,7 +8,8 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Run, run
-from quorker_sim.scenario_files.scenario import Found, parse
+from quorker_sim.scenario_files.heading import Found
+from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stories.diagram import read_story
 
 pytestmark = pytest.mark.slow

@@ -15,21 +15,19 @@ from hypothesis.errors import NoSuchExample
 from hypothesis.strategies import SearchStrategy, integers
 
 from quorker_sim import run
-from quorker_sim.cases.case import (
-    Case,
-    ClockKnobs,
-    DiskKnobs,
-    OpKind,
-)
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs, DiskKnobs
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cluster.cases.numbered_ops import parts_of
-from quorker_sim.disks.record_disk import DurableLog
-from quorker_sim.cluster.generators.on_stack import AROUND_CLIENTS
-from quorker_sim.generators.strategies import bounds_of, faults, kinds_of_faults
-from quorker_sim.runner.any_case import run_case
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
+from quorker_sim.cluster.generators.faults import kinds_of_faults
+from quorker_sim.cluster.generators.on_stack import AROUND_CLIENTS
+from quorker_sim.disks.record_disk import DurableLog
+from quorker_sim.generators.strategies import bounds_of, faults
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.workloads.profiles import PROFILES, expand
 from tests.support.case_strategies import (
     CHANGES,
@@ -78,7 +76,7 @@ def test_planted_bug_shrinks_to_a_case_with_at_most_three_faults(monkeypatch: py
             phases=(Phase.generate, Phase.shrink),
         ),
     )
-    assert len(found.plan) + len(found.subject.traps) <= 3
+    assert len(found.plan) + len(found.traps) <= 3
     assert not found.subject.ops
 
 
@@ -259,7 +257,7 @@ def test_simplest_generated_cases_have_no_faults_and_default_settings() -> None:
     """Shrinking ends at these cases if no detail matters."""
     for strategy in (raft_cases(), jobs_cases()):
         case = find(strategy, lambda _: True, settings=settings(database=None, derandomize=True))
-        assert (case.plan, case.subject.traps, case.subject.ops, case.subject.dead_in_calm) == ((), (), (), 0)
+        assert (case.plan, case.traps, case.subject.ops, case.subject.dead_in_calm) == ((), (), (), 0)
         assert (case.subject.voters, case.subject.spares, case.subject.thorough, case.subject.steady) == (
             3,
             0,

@@ -8,10 +8,14 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, NotTested, Oracle, Simulation, Workload
-from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
+from quorker_sim.cases.subjects import CustomStep
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore, SimulationOnCore
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.search.shrink import shrink
 from quorker_sim.simulation.simulation import simulation_at

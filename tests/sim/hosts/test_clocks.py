@@ -7,7 +7,10 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Oracle, Simulation, Workload
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.hosts import hosts as on_hosts
 from quorker_sim.scenario_files.scenario import parse

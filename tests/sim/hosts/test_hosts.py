@@ -15,7 +15,7 @@ from quorker_sim import (
     Violation,
     Workload,
 )
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.support.plain_words import assert_plain
 

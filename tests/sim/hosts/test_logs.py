@@ -8,7 +8,7 @@ from logging.handlers import BufferingHandler
 import pytest
 
 from quorker_sim import Host, Hosts, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 
 log = logging.getLogger("test_logs")

@@ -19,9 +19,11 @@ from quorker import App
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput, Unknown
 from quorker_sim import Host, Hosts, Linearizable, Oracle, Simulation, SimulationWarning, Workload
-from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
-from quorker_sim.world.crash_states import ForgetfulFileSystem
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.stories.events import EventKind
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.host_randomness import replacing
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions

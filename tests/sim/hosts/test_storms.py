@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from quorker_sim import Host, Hosts, Simulation, Workload
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.world.units import MS, SECOND
 from tests.sim.programs.running import idle
 from tests.sim.simulation.targets import app
@@ -53,7 +53,7 @@ def test_most_seeds_have_each_named_kind_and_none_has_another(target, faults):
     cases = cases_of(target, faults=faults)
     seeds = Counter(kind for case in cases for kind in {fault.kind for fault in case.plan})
     assert {kind: count > len(SEEDS) / 2 for kind, count in seeds.items()} == dict.fromkeys(faults, True)
-    assert any(case.subject.traps for case in cases) == (target is THREE and "crash" in faults)
+    assert any(case.traps for case in cases) == (target is THREE and "crash" in faults)
 
 
 @pytest.mark.parametrize("target", [THREE, PROGRAMS])

@@ -8,12 +8,14 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.reads import Waits
 from quorker_core.raft import membership, replication
 from quorker_core.raft.progress import FollowerProgress
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always, around, bug, instead, planted
 from quorker_sim.workloads.profiles import AIMED, CHURN, FILES, SHORT, expand
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.units import MS, SECOND
 
 BUGS = {

@@ -4,7 +4,8 @@ import pytest
 
 from quorker_core.jobs.kernel import due
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles import expiry
 from quorker_sim.stories.trace import Trace

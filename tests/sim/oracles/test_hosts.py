@@ -14,7 +14,9 @@ from quorker_core.errors import StorageError
 from quorker_core.raft.effects import DiskWentBack, Fatal, Persist
 from quorker_core.raft.log import RaftLog
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
-from quorker_sim.cases.case import Case, DiskKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog

@@ -10,7 +10,10 @@ import pytest
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import Command, ExpireSessions, KeepAlive, encode
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.oracles.lease_times import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
 from quorker_sim.oracles.model.state import ModelSession

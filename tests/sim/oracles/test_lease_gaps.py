@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.oracles.lease_times import LeaseGaps, fastest_ppm
 from quorker_sim.world.units import MS

@@ -18,7 +18,8 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_core.raft.roles import Leader, ReadRequest
 from quorker_core.session import ClientSession, SessionConfig
-from quorker_sim.cases.case import Case, RaftKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.oracles.memory import AT_REST, LogShare, weigh, weigh_at_rest, weigh_client

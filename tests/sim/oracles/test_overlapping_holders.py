@@ -6,12 +6,14 @@ from dataclasses import dataclass
 
 import pytest
 
-from quorker_sim.cases.case import Case, NetworkKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft
-from quorker_sim.core_engine.members.world import SimWorld, Traps
-from quorker_sim.sans_io.links import Network
+from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.oracles.raft_checks import Oracles
+from quorker_sim.sans_io.links import Network
+from quorker_sim.sans_io.world import Traps
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace

@@ -4,9 +4,10 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case, Fault, FaultKind, Target
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_rules import why_idle
 from quorker_sim.cases.fault_table import YEAR_MS
+from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.oracles.schedules import LAG_MS, Punctual, ScheduleChecks
 from quorker_sim.stories.trace import Trace

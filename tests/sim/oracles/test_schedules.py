@@ -11,7 +11,9 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.oracles.schedules import ScheduleChecks
 from quorker_sim.workloads.job_requests import spread_ms

@@ -5,11 +5,13 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, JobsKnobs, at_level
+from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.coverage import WITH_STEPS
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 

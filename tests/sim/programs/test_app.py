@@ -17,7 +17,7 @@ import trio
 from quorker import App, Retry, current_job
 from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, ExactlyOnce, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,8 @@ from hypothesis import given, settings
 
 from quorker import App, Retry
 from quorker_sim import Simulation, Violation, Workload
-from quorker_sim.cases.case import ClockKnobs, CustomStep, NetworkKnobs
+from quorker_sim.cases.devices import ClockKnobs, NetworkKnobs
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 

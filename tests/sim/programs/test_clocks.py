@@ -8,7 +8,8 @@ import pytest
 
 from quorker import App
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind
+from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.programs.processes.process import here
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS, SECOND

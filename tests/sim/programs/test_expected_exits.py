@@ -9,7 +9,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 

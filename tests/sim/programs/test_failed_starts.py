@@ -14,7 +14,8 @@ import trio
 from quorker import InvalidInput
 from quorker.cli import main
 from quorker_sim import Postgres, Programs, Simulation, SimulationRun, Violation, Workload
-from quorker_sim.cases.case import CustomStep, Fault, FaultKind
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS, SECOND
 from tests.support.function_hosts import with_functions
 

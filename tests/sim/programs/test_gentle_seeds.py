@@ -61,7 +61,7 @@ def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
         assert sum(fault.kind == kind for fault in case.plan) >= 5
     assert [len(case.subject.custom) for case in cases[:4]] == [10, 20, 20, 20]
     for case in cases[:3]:
-        assert (case.clocks, case.subject.traps) == ((), ())
+        assert (case.clocks, case.traps) == ((), ())
         assert any(later.at_ns - each.at_ns < MS for each, later in pairwise(case.subject.custom))
     assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 50
 

@@ -9,7 +9,7 @@ import pytest
 
 from quorker import InvalidInput
 from quorker_sim import Programs, Redis, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 
 COUNTING = """

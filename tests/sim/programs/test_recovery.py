@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 

@@ -12,8 +12,8 @@ from hypothesis import Phase, given, settings
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
 from quorker_sim import Linearizable, Programs, Simulation, SimulationWarning, Violation, Workload
-from quorker_sim.cases.case import Fault
 from quorker_sim.cases.fault_table import OF_PAIRS, On, kinds_on
+from quorker_sim.cases.faults import Fault
 from quorker_sim.world.units import MS
 from tests.sim.programs import two_phase_commit
 from tests.sim.programs.campaign import digests, digests_elsewhere

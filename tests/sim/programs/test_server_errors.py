@@ -14,7 +14,7 @@ import requests
 import trio
 
 from quorker_sim import NotTested, Programs, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 

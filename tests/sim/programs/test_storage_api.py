@@ -11,7 +11,8 @@ from quorker import App, InvalidInput, NotApplied, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, LockHeld, NewJob, StorageCall, Transaction
 from quorker_core.jobs.commands.declaration import COMMANDS
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import CustomStep, Fault, FaultKind, Step
+from quorker_sim.cases.faults import Fault, FaultKind, Step
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.storage_api.words import CONDITIONS, OPERATIONS, StorageWords
 from quorker_sim.stories.explain import explain
 from quorker_sim.world.units import MS, SECOND

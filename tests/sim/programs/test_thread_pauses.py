@@ -11,7 +11,8 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, Workload
-from quorker_sim.cases.case import CustomStep, Fault, FaultKind, Target
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.threading.switch_points import SwitchPoints
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions

@@ -14,7 +14,7 @@ import trio
 
 from quorker import App
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.stories.events import EventKind
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import Idle, run_call, run_script

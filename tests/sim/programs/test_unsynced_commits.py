@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.disk.sqlite_syncs import UnsyncedCommits
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.units import MS

@@ -19,7 +19,7 @@ from sqlalchemy import create_engine, text
 
 from quorker import App
 from quorker_sim import Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import idle
 from tests.support.function_hosts import with_functions

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import KINDS
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import seed_line

@@ -13,7 +13,9 @@ import trio
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.log import RaftLog
-from quorker_sim.cases.case import Case, JobsKnobs, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack
 from quorker_sim.runner import watchdog
 from quorker_sim.runner.any_case import run_case

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.sans_io.links import BURST_BYTES, KIND_SHIFT, Network
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, MILLION, latency_ns

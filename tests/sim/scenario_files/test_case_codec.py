@@ -16,7 +16,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cases.units import CHANCE, FRACTION, WHOLE
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     Deployment,
@@ -26,18 +30,10 @@ from quorker_sim.cluster.cases.subjects import (
     SimulationOnStack,
     StoreAlone,
 )
-from quorker_sim.cases.units import CHANCE, FRACTION, WHOLE
-from quorker_sim.scenario_files.case_codec import (
-    RAW,
-    READABLE,
-    FieldSpec,
-    from_table,
-    slots_of,
-    slots_of_op,
-    to_table,
-)
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.cluster.files.codec import from_table, slots_of_op, to_table
+from quorker_sim.scenario_files.case_codec import RAW, READABLE, FieldSpec, slots_of
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.replay_tokens import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.process_ids import ProcessId

@@ -5,7 +5,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import InvalidInput
 from quorker_sim import NotTested, run
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse
 from quorker_sim.world.units import SECOND

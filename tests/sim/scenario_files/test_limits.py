@@ -9,28 +9,20 @@ from typing import Any
 
 import pytest
 
-from quorker_sim.cases.case import (
-    Case,
-    ClockKnobs,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    RaftKnobs,
-    Target,
-)
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
+from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.limits import ELECTIONS_IN_RECOVERY
+from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.case_codec import slots_of
-from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import ELECTIONS_IN_RECOVERY, check_case
-from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.units import MS

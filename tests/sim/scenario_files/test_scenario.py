@@ -10,26 +10,19 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.oracle_names import ORACLES
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.key_listing import sections
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.case_codec import slots_of
-from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.cluster.files.key_listing import sections
-from quorker_sim.scenario_files.scenario import (
-    Expect,
-    ExpectedOutcome,
-    Heading,
-    Scenario,
-    dump,
-    find,
-    judge,
-    load,
-    parse,
-    unreached,
-)
+from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome, Heading
+from quorker_sim.scenario_files.scenario import Scenario, dump, find, judge, load, parse, unreached
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation

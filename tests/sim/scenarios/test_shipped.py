@@ -14,16 +14,8 @@ from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.narrated import told
 from quorker_sim.scenario_files.doubtful_cases import unstruck
-from quorker_sim.scenario_files.scenario import (
-    Expect,
-    ExpectedOutcome,
-    dump,
-    judge,
-    load,
-    parse,
-    shipped,
-    unreached,
-)
+from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
+from quorker_sim.scenario_files.scenario import dump, judge, load, parse, shipped, unreached
 from quorker_sim.verification.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.verification.mutants.hunt import overlooked, run_with
 from quorker_sim.verification.mutants.mutant import planted

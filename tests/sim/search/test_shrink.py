@@ -7,24 +7,18 @@ from dataclasses import replace
 
 import pytest
 
-from quorker_sim.cases.case import (
-    Case,
-    ClockKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Point,
-    RunReport,
-    Trap,
-)
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.core_engine.network.wire import size_of
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import parse
-from quorker_sim.search.shrink import NothingToShrink, ShrinkStep, describe, shrink, size_of
+from quorker_sim.search.shrink import NothingToShrink, ShrinkStep, describe, shrink
 from quorker_sim.workloads.profiles import expand
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
@@ -171,14 +165,14 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
     ),
     "a trap waits for no later passage than it must": (
         Case(BareRaft(traps=(Trap(Point.DURABLE, 57, MS),)), 1),
-        lambda case: any(trap.nth >= 11 for trap in case.subject.traps),
-        lambda case: case.subject.traps[0].nth,
+        lambda case: any(trap.nth >= 11 for trap in case.traps),
+        lambda case: case.traps[0].nth,
         11,
     ),
     "a trap keeps its member away for less": (
         Case(BareRaft(traps=(Trap(Point.DURABLE, 1, 200 * MS),)), 1),
-        lambda case: bool(case.subject.traps),
-        lambda case: case.subject.traps[0].for_ns,
+        lambda case: bool(case.traps),
+        lambda case: case.traps[0].for_ns,
         MS,
     ),
     "operations are plain, at whole milliseconds": (

@@ -7,7 +7,9 @@ import pytest
 
 PROGRAM = """
 import sys
-from quorker_sim.simulation.simulation import Search, Simulation, SimulationRun
+from quorker_sim.simulation.search import Search
+from quorker_sim.simulation.simulation import Simulation
+from quorker_sim.simulation.run import SimulationRun
 import quorker_sim
 from quorker_sim import Hosts, Linearizable, Programs
 assert Simulation is quorker_sim.Simulation

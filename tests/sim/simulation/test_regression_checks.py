@@ -9,10 +9,13 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.version import VERSION
 from quorker_sim import CourseChanged, Host, Hosts, NotTested, Simulation, Violation, Workload
-from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, Point, Step, Trap
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Step, Trap
+from quorker_sim.cases.subjects import CustomStep
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.generators.nearby_schedules import SCHEDULES, nearby
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.world.units import MS
 from tests.sim.simulation.targets import TARGETS
 

@@ -22,10 +22,11 @@ from quorker_sim import (
     Violation,
     Workload,
 )
-from quorker_sim.cases.case import Case, CustomStep
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.harness.evidence import Evidence
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.replay_tokens import token_of
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stories.diagram import read_story

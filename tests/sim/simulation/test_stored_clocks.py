@@ -15,7 +15,7 @@ from quorker import App
 from quorker.testing import survives
 from quorker.testing.faults.exploring import Explorer
 from quorker_sim import Host, Hosts, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import value_of

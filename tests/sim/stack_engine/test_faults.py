@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.programs.faults.host_faults import HostStrike
 from quorker_sim.stack_engine.faults import Strike

@@ -9,7 +9,8 @@ import trio
 
 from quorker_core.errors import NotApplied, OperationError, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stack_engine import hangs

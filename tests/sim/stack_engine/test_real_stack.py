@@ -11,16 +11,19 @@ import trio
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.wire_form import to_columns
 from quorker_core.wire import notices
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnStack
+from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.limits import check_keys
+from quorker_sim.cluster.files.stack_limits import OPS
 from quorker_sim.cluster.generators.on_stack import FAULTS
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import check_keys
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
-from quorker_sim.cluster.files.stack_limits import OPS
 from quorker_sim.search.shrink import shrink
 from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stories.diagram import page_of

@@ -10,7 +10,7 @@ import pytest
 
 from quorker.machines import StateMachine
 from quorker_sim import Host, Hosts, Linearizable, NotTested, Simulation, Violation, Workload
-from quorker_sim.harness import ready_oracles
+from quorker_sim.state_machines import ready_oracles
 
 pytestmark = pytest.mark.slow
 

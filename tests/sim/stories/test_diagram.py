@@ -14,8 +14,10 @@ import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
-from quorker_sim.cases.case import Case, Fault, FaultKind, Point, Target, Trap, at_level
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
 from quorker_sim.cluster.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stories.diagram import SCRIPTS, content_of, lanes_of, page_of
 from quorker_sim.stories.events import NEMESIS, EventKind

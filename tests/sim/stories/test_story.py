@@ -9,12 +9,14 @@ from functools import partial
 import pytest
 
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
-from quorker_sim.cases.fault_rules import obstacle
-from quorker_sim.sans_io.links import Network
-from quorker_sim.sans_io.recording import inbox_for
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.variants import obstacle
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
+from quorker_sim.sans_io.links import Network
+from quorker_sim.sans_io.recording import inbox_for
 from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent
 from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace

@@ -13,10 +13,13 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorker_jepsen_like.report import HeldLease
-from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import RENEWALS
 from quorker_sim.cluster.cases.deployments.vocabulary import OPS
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import Deployment
+from quorker_sim.cluster.stories.holders import ledger_of
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.scenario_files.scenario import Scenario
@@ -174,7 +177,7 @@ def _until_real_end(scenario: Scenario, simulated: Run, real: Conclusions) -> Co
     predicted = conclusions_of(simulated)
     case = simulated.case.of(Deployment)
     knobs = case.subject.jobs
-    ledger = simulated.story.ledger
+    ledger = ledger_of(simulated.story)
     if case.subject.deployment.until_ms or not (ledger and ledger.store.recurring):
         return predicted
     renewal = min(knobs.ttl_ms, knobs.invisibility_ms) / 1000 / RENEWALS

@@ -43,13 +43,15 @@ from quorker_jepsen_like.real.deployments.worker_process import (
     AttemptFailed,
     work,
 )
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cluster.cases.subjects import Deployment
+from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.codec import from_table, to_table
 from quorker_sim.deployment.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
 from quorker_sim.deployment.users_app import import_app
-from quorker_sim.scenario_files.case_codec import RAW, from_table, to_table
-from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.scenario_files.case_codec import RAW
 from quorker_transport.connection import Connection
 
 RealRun = Callable[[RegisteredTask, GrantedJob, None], Awaitable[Done | Failure]]

@@ -9,11 +9,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from quorker_sim.cases.case import RunReport
 from quorker_sim.cluster.cases.oracle_names import ORACLES, consequences_of
 from quorker_sim.world.violation import plain_name
 
-TABLE: Final = Path(__file__).parents[1] / "verification" / "guarantees" / "table.toml"
+TABLE: Final = Path(__file__).parents[2] / "verification" / "guarantees" / "table.toml"
 
 
 @cache
@@ -30,16 +29,6 @@ def guarantee_of(oracle: str) -> str:
 def breach_label(oracle: str) -> str:
     """Return what a step or a run does if this oracle reports it, such as "breaks T3"."""
     return f"breaks {name}" if (name := guarantee_of(oracle)) else "fails an internal check"
-
-
-def breach_words(report: RunReport) -> str:
-    """Return the words that complete "this run". A user's simulation has its own oracles."""
-    if (violation := report.violation) is None:
-        labels = dict.fromkeys(breach_label(each.violation.oracle) for each in report.lessons)
-        return f"{' and '.join(labels)}, as expected" if labels else "keeps every guarantee"
-    if report.case.subject.has_users_code:
-        return f"breaks {violation}"
-    return f"{breach_label(violation.oracle)}: {violation.detail}"
 
 
 def headline(oracle: str, seen: str) -> str:

@@ -6,8 +6,8 @@ The simulator notes them with `World.note`. A scenario can require some in `some
 from collections.abc import Iterable
 from typing import Final
 
-from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS, PAUSE_ENDED
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
 from quorker_sim.core_engine.network.message_keys import NAMES

@@ -16,7 +16,6 @@ FETCH_EVENTS: Final = (
 """The `draw` of the action `eventful-fetch` chooses one of these."""
 DISTURBING: Final = ("restore", "hand-over", "restart-worker", "stop-worker", "shorten-timeouts")
 """These actions delay or repeat jobs, as a fault does."""
-MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 
 
 class Held(StrEnum):

@@ -4,7 +4,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from quorker_sim.cases.case import ACTIONS, QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.operations import ACTIONS, QUEUES, Op, OpKind
 
 Parts: TypeAlias = Mapping[str, tuple[int, Sequence[object]]]
 """Maps each field of an operation to the position of its lowest bit in the encoding number, and to

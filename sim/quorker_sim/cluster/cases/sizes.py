@@ -29,7 +29,7 @@ from quorker_core.member import (
     replica,
     snapshot_plan,
 )
-from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cluster.cases.knobs import SizeKnobs
 
 CONSTANTS: Final[dict[str, tuple[str, tuple[ModuleType, ...]]]] = {
     "unpacked_jobs": ("RECENT_MAX", (jobs,)),

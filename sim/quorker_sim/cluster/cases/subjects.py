@@ -1,4 +1,4 @@
-"""Defines the subjects, of which each case has exactly one. `case_keys` describes their settings.
+"""Defines the subjects that run quorker's cluster. `case_keys` describes their settings.
 
                         on the core engine      on the stack engine
     quorker's tests     BareRaft, JobsOnCore    JobsOnStack, BuiltInApp
@@ -8,49 +8,89 @@
 `StoreAlone` needs no engine. The other classes here hold what several subjects share.
 """
 
-from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from abc import abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, fields, replace
+from typing import Any, Final, Self, cast
 
 from quorker_core.timing import TIMINGS, Profile, election_range_ms
-from quorker_sim.cases.case import (
-    CALM_NS,
-    HOUR_NS,
-    Case,
-    CustomStep,
+from quorker_sim.cases.case import CALM_NS
+from quorker_sim.cases.devices import DiskKnobs
+from quorker_sim.cases.fault_rules import DAMAGE, HARMFUL, NO_KNOWN_HOLDER, ONLY_HOSTS_ARE_BUSIEST
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SWITCHES, On, rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.fields import HOUR_NS
+from quorker_sim.cases.subjects import Subject, UsersSimulation
+from quorker_sim.cluster.cases.broken_guarantees import breach_label
+from quorker_sim.cluster.cases.knobs import (
     DeploymentKnobs,
-    FaultKind,
     JobsKnobs,
     MachineKnobs,
-    Move,
-    Op,
     RaftKnobs,
     RoundTrip,
     SizeKnobs,
     StoreKnobs,
-    Subject,
-    Trap,
 )
-from quorker_sim.cases.fault_table import OF_SWITCHES
+from quorker_sim.cluster.cases.operations import Move, Op
+from quorker_sim.cluster.cases.oracle_names import OF_RAFT, consequences_of
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.units import MS
+from quorker_sim.world.violation import plain_name
 
 K = FaultKind
+OVERLAPPING_ON_STACK: Final = OF_SWITCHES | {
+    K.CRASH, K.SILENT_CRASH, K.CLIENT_CRASH, K.POWER_CUT, K.THROTTLE, K.SLOW_PAIR,
+}  # fmt: skip
 SHORT_WORK_MS: Final = 5_000
 LONGEST_WORK_NS: Final = 2 * HOUR_NS  # A deployment is followed for this long after its last line.
 
 
+OF_ANY_CODE: Final = ("exception", "liveness", "event budget")
+"""In a `Simulation`, the user's own code can break these guarantees."""
+ONLY_OF_QUORKER: Final = frozenset(map(plain_name, OF_RAFT)) - {"replicas are equal"}
+"""These guarantees judge only quorker's code. A user's state machine can make replicas differ."""
+
+
+class OfQuorker(Subject):
+    """Runs quorker's own code, which quorker's oracles judge."""
+
+    @classmethod
+    def like(cls, other: object) -> Self:
+        """Return a subject with those settings of `other` that it has too."""
+        own = {each.name: getattr(other, each.name, None) for each in fields(cast("Any", cls))}
+        return cls(**{name: value for name, value in own.items() if value is not None})
+
+    def breach_label(self, oracle: str) -> str:
+        return breach_label(oracle)
+
+    def consequences_of(self, oracle: str) -> Sequence[str]:
+        return consequences_of(oracle)
+
+    def blames_quorker(self, oracle: str) -> bool:
+        return True
+
+
 @dataclass(frozen=True, kw_only=True)
-class StoreAlone(Subject):
+class StoreAlone(OfQuorker):
     """One job store applies drawn moves, without Raft or a network."""
 
     store: StoreKnobs = field(default_factory=StoreKnobs)
     moves: tuple[Move, ...] = ()
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
 
-    has_cluster = False
+    @property
+    def node_count(self) -> int:
+        return 1
+
+    @property
+    def clients(self) -> int:
+        return 0
 
 
 @dataclass(frozen=True, kw_only=True)
-class Members(Subject):
+class Members(OfQuorker):
+    """Has members, a network and faults in simulated time."""
+
     voters: int = 3
     spares: int = 0
     machine: MachineKnobs = field(default_factory=MachineKnobs)
@@ -59,10 +99,90 @@ class Members(Subject):
     thorough: bool = False
     prompt: bool = False
 
+    @property
+    def node_count(self) -> int:
+        return self.voters + self.spares
+
+    @property
+    @abstractmethod
+    def election_timeout_ms(self) -> int: ...
+
+    @property
+    def overlapping(self) -> frozenset[FaultKind]:
+        """Return the kinds of faults that end with the last of them if they overlap."""
+        return frozenset()
+
+    @property
+    def processes_of_clients(self) -> list[ProcessId]:
+        """Return the process in which each client lives: its member's, such as n1, or its own."""
+        return []
+
+    @property
+    def process_names(self) -> list[ProcessId]:
+        members = map(member_id, range(1, self.node_count + 1))
+        return [*dict.fromkeys([*members, *self.processes_of_clients])]
+
+    def waiting_ns(self, calm_ns: int) -> int:
+        """Return how much longer than `calm_ns` the recovery may take."""
+        return 0
+
+    def request_times(self) -> list[int]:
+        return [*super().request_times(), *(op.at_ns for op in self.ops)]
+
+    def retimed(self, new_time: Callable[[int], int]) -> Self:
+        ops = tuple(replace(op, at_ns=new_time(op.at_ns)) for op in self.ops)
+        return replace(super().retimed(new_time), ops=ops)
+
+    def until(self, end_ns: int) -> Self:
+        return replace(super().until(end_ns), ops=tuple(op for op in self.ops if op.at_ns <= end_ns))
+
+    def why_idle(self, fault: Fault, disk: DiskKnobs) -> Iterator[str]:
+        yield from self._why_not_offered(fault)
+        if fault.kind in DAMAGE and disk.files and self.spares:
+            yield (
+                f"kind: {fault.kind} strikes no files where the membership can change; "
+                "leave spares or disk.files out"
+            )
+
+    def _why_not_offered(self, fault: Fault) -> Iterator[str]:
+        """Yield a reason if the fault has a step or a target that only users' code has."""
+        if fault.waits:
+            yield (
+                f"step: this {fault.kind} waits for a step of Programs or Hosts; "
+                "add their simulation, or leave it out"
+            )
+        if fault.target is Target.BUSIEST:
+            yield ONLY_HOSTS_ARE_BUSIEST
+        if fault.host or fault.others:
+            yield "host: only the Programs of a simulation have hosts with names; use the numbers of nodes"
+        if fault.target is Target.HOLDER and fault.kind not in OF_CLIENTS:
+            kinds = ", ".join(sorted(OF_CLIENTS))
+            yield (
+                f"target: the holder of a job is a client, which {fault.kind} cannot strike; "
+                f"use one of: {kinds}"
+            )
+        elif fault.target is Target.HOLDER and fault.client:
+            yield f'target: "holder" contradicts client {fault.client}; leave one of the two out'
+
 
 @dataclass(frozen=True, kw_only=True)
 class WithClients(Members):
-    jobs: JobsKnobs = field(default_factory=JobsKnobs)  # pyright: ignore[reportIncompatibleVariableOverride]
+    jobs: JobsKnobs = field(default_factory=JobsKnobs)
+
+    @property
+    def clients(self) -> int:
+        return self.jobs.clients
+
+    @property
+    def processes_of_clients(self) -> list[ProcessId]:
+        numbers = range(1, self.jobs.clients + 1)
+        return [member_id(each) if each <= self.jobs.colocated else client_id(each) for each in numbers]
+
+    def struck_client(self, fault: Fault) -> int:
+        """Without `client`, any `node` chooses some client, preferably one that has a process of
+        its own."""
+        jobs = self.jobs
+        return fault.client or 1 + max(fault.node % jobs.clients, min(jobs.colocated, jobs.clients - 1))
 
     def waiting_ns(self, calm_ns: int) -> int:
         """When all faults end, a worker may have just begun a job, and a dead worker may still
@@ -82,17 +202,37 @@ class WithClients(Members):
 
 
 @dataclass(frozen=True, kw_only=True)
-class UsersSimulation(WithClients):
-    simulation: str = ""
-    custom: tuple[CustomStep, ...] = ()
-    cold_start: bool = False
-    resets_clocks: bool = False
-    monotonic_restarts: bool = False
+class SimulationOnCluster(UsersSimulation, WithClients):
+    """A user's `Simulation` has quorker's members and clients, or hosts in their places."""
 
-    has_users_code = True
+    @property
+    def first_nodes(self) -> int:
+        return self.voters
+
+    def without_changes(self) -> Self:
+        return replace(self, ops=(), spares=0)
+
+    def with_usual_settings(self) -> Self:
+        return type(self)(
+            voters=self.voters,
+            simulation=self.simulation,
+            resets_clocks=self.resets_clocks,
+            monotonic_restarts=self.monotonic_restarts,
+        )
 
     def waiting_ns(self, calm_ns: int) -> int:
         return 0
+
+    def _why_not_offered(self, fault: Fault) -> Iterator[str]:
+        if fault.target is Target.HOLDER:
+            yield NO_KNOWN_HOLDER
+
+    def consequences_of(self, oracle: str) -> Sequence[str]:
+        return () if oracle in OF_ANY_CODE else super().consequences_of(oracle)
+
+    def blames_quorker(self, oracle: str) -> bool:
+        """Another guarantee may have found such a bug too, but only the user knows that."""
+        return oracle in ONLY_OF_QUORKER
 
 
 # ---------------------------------------------------------------------- on the core engine
@@ -102,7 +242,6 @@ class UsersSimulation(WithClients):
 class OnCore(Members):
     raft: RaftKnobs = field(default_factory=RaftKnobs)
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
-    traps: tuple[Trap, ...] = ()
     dead_in_calm: int = 0
     steady: bool = False
 
@@ -110,11 +249,28 @@ class OnCore(Members):
     def election_timeout_ms(self) -> int:
         return self.raft.election_ms
 
+    def why_idle(self, fault: Fault, disk: DiskKnobs) -> Iterator[str]:
+        if On.FAST not in rule_of(fault.kind).on and not fault.waits:
+            yield f"kind: {fault.kind} strikes the real stack only; add real = true, or simulate an App"
+        yield from super().why_idle(fault, disk)
+
 
 class BareRaft(OnCore):
     """Raft members without a job store get proposals, reads and changes of their membership."""
 
-    has_job_store = False
+    @property
+    def clients(self) -> int:
+        return 0
+
+    def why_idle(self, fault: Fault, disk: DiskKnobs) -> Iterator[str]:
+        yield from super().why_idle(fault, disk)
+        reasons = {
+            "sessions": "closes sessions, and only a job store has them; add [jobs], or use crash",
+            "clients": "is about clients of a job store; add [jobs]",
+            "wall clocks": "changes nothing for Raft, which looks at no wall clock; add [jobs]",
+        }
+        if reason := reasons.get(rule_of(fault.kind).of):
+            yield f"kind: {fault.kind} {reason}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -127,11 +283,12 @@ class JobsOnCore(ClientsOnCore):
 
 
 @dataclass(frozen=True, kw_only=True)
-class SimulationOnCore(ClientsOnCore, UsersSimulation):
-    """A user's state machine or `Hosts`."""
+class SimulationOnCore(SimulationOnCluster, ClientsOnCore):
+    """A user's state machine. A file with `voters` can also be one of `Hosts`."""
 
-    has_job_store = False
-    overlapping = OF_SWITCHES
+    @property
+    def overlapping(self) -> frozenset[FaultKind]:
+        return OF_SWITCHES
 
 
 # ---------------------------------------------------------------------- on the stack engine
@@ -143,9 +300,14 @@ class OnStack(WithClients):
     rejoin_if_empty: bool = False
     fast_periods: bool = False
 
-    has_production_code = True
-    restores = False
-    disk_trial = False
+    @property
+    def packages(self) -> tuple[str, ...]:
+        return *super().packages, "quorker_transport", "quorker"
+
+    def survivable(self, plan: Sequence[Fault]) -> Sequence[Fault]:
+        """Real members survive only one loss of data."""
+        loss = next((fault for fault in plan if fault.kind in HARMFUL), None)
+        return [fault for fault in plan if fault is loss or fault.kind not in HARMFUL]
 
     @property
     def profile(self) -> Profile:
@@ -187,21 +349,29 @@ class BuiltInApp(JobsOnStack):
 
 
 @dataclass(frozen=True, kw_only=True)
-class SimulationOnStack(OnStack, UsersSimulation):
+class SimulationOnStack(SimulationOnCluster, OnStack):
     """A user's App or `Programs`. Without an App, `voters` counts the hosts."""
 
     waits_for_servers: bool = False
     counts_calls: bool = False
     loses_commits: bool = False
 
-    overlapping = OF_SWITCHES | {
-        K.CRASH,
-        K.SILENT_CRASH,
-        K.CLIENT_CRASH,
-        K.POWER_CUT,
-        K.THROTTLE,
-        K.SLOW_PAIR,
-    }
+    @property
+    def overlapping(self) -> frozenset[FaultKind]:
+        return OVERLAPPING_ON_STACK
+
+    def with_usual_settings(self) -> Self:
+        return replace(
+            super().with_usual_settings(),
+            waits_for_servers=self.waits_for_servers,
+            counts_calls=self.counts_calls,
+            loses_commits=self.loses_commits,
+        )
+
+    def _why_not_offered(self, fault: Fault) -> Iterator[str]:
+        if fault.target is Target.BUSIEST:
+            yield ONLY_HOSTS_ARE_BUSIEST
+        yield from super()._why_not_offered(fault)
 
     @property
     def skips_missed_faults(self) -> bool:
@@ -216,9 +386,9 @@ class Deployment(OnStack):
     round_trips: tuple[RoundTrip, ...] = ()
     keep_going: bool = False
 
-    predicts_production = True
-    callers = 1
-    overlapping = SimulationOnStack.overlapping | {K.CLOCK_RATE, K.CLIENT_CLOCK_RATE}
+    @property
+    def overlapping(self) -> frozenset[FaultKind]:
+        return OVERLAPPING_ON_STACK | {K.CLOCK_RATE, K.CLIENT_CLOCK_RATE}
 
     @property
     def imported(self) -> str:
@@ -232,7 +402,3 @@ class Deployment(OnStack):
 
     def waiting_ns(self, calm_ns: int) -> int:
         return LONGEST_WORK_NS
-
-
-CoreCaseT = TypeVar("CoreCaseT", bound=Case[OnCore])
-StackCaseT = TypeVar("StackCaseT", bound=Case[OnStack])

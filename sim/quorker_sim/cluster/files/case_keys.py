@@ -1,45 +1,36 @@
-"""Converts between cases and the keys of scenario files and replay tokens.
+"""Converts between the cases of quorker's cluster and the keys of scenario files and replay tokens.
 
 A file has the keys of its world and of its subject side by side, and some of them together say
 which subject it has. Only the reader knows that. It checks the keys with `limits`, and hands a
 `Case` to everything else.
 """
 
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
-from quorker_sim.cases.case import (
-    CALM_NS,
-    EVENTS_LIMIT,
-    EVENTS_MAX,
-    HOUR_NS,
-    OF_WORLD,
-    Case,
-    ClockKnobs,
-    CustomStep,
+from quorker_sim.cases.case import CALM_NS, EVENTS_LIMIT, EVENTS_MAX, OF_WORLD, SEED_MAX, Case
+from quorker_sim.cases.devices import ClockKnobs, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, Trap
+from quorker_sim.cases.fields import HOUR_NS, FieldValues, within
+from quorker_sim.cases.subjects import CustomStep
+from quorker_sim.cluster.cases.knobs import (
     DeploymentKnobs,
-    DiskKnobs,
-    Fault,
     JobsKnobs,
     MachineKnobs,
-    Move,
-    NetworkKnobs,
-    Op,
     RaftKnobs,
     RoundTrip,
     SizeKnobs,
     StoreKnobs,
-    Subject,
-    Trap,
-    within,
 )
+from quorker_sim.cluster.cases.operations import Move, Op
 from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     BuiltInApp,
     Deployment,
     JobsOnCore,
     JobsOnStack,
+    OfQuorker,
     OnStack,
     SimulationOnCore,
     SimulationOnStack,
@@ -52,7 +43,7 @@ from quorker_sim.world.units import SECOND
 class CaseKeys:
     """Holds the keys of a file that describe its case, which may contradict each other."""
 
-    seed: int = within(0, 0, (1 << 63) - 1)  # decides every random draw; with several runs, the first seed
+    seed: int = within(0, 0, SEED_MAX)  # decides every random draw; with several runs, the first seed
     voters: int = 3
     spares: int = 0  # nodes outside the first configuration, for changes of the membership
     chaos_ns: int = within(SECOND, 1, HOUR_NS)  # how long things go wrong; if omitted, it fits the plan
@@ -96,11 +87,11 @@ class CaseKeys:
     @classmethod
     def of(cls, case: Case) -> CaseKeys:
         subject = case.subject
-        values = {each.name: case.value_of(each.name) for each in fields(cls)}
-        values |= {"real": subject.has_production_code, "application": isinstance(subject, BuiltInApp)}
-        if isinstance(subject, OnStack) and subject.election_ms:
-            values["raft"] = RaftKnobs(subject.election_ms)
-        return cls(**{name: value for name, value in values.items() if value is not None})
+        values: FieldValues = vars(subject) | {name: getattr(case, name) for name in OF_WORLD}
+        if isinstance(subject, OnStack):
+            values |= {"real": True, "application": isinstance(subject, BuiltInApp)}
+            values["raft"] = RaftKnobs(values.pop("election_ms") or RaftKnobs().election_ms)
+        return cls(**values)
 
     def with_jobs(self, **knobs: Any) -> CaseKeys:
         """Return the keys with these settings in `[jobs]`, if they have that table."""
@@ -112,11 +103,11 @@ class CaseKeys:
         return 0 if self.raft.election_ms == RaftKnobs().election_ms else self.raft.election_ms
 
     @cached_property
-    def case(self) -> Case:
+    def case(self) -> Case[OfQuorker]:
         """Return the case, without the keys that its subject does not have."""
         return Case(self._kind().like(self), *(getattr(self, name) for name in OF_WORLD))
 
-    def _kind(self) -> type[Subject]:
+    def _kind(self) -> type[OfQuorker]:
         if self.store:
             return StoreAlone
         if self.deployment:

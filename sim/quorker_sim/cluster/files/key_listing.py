@@ -9,7 +9,9 @@ from dataclasses import MISSING, dataclass, is_dataclass
 from enum import Enum, EnumType
 from typing import Final, get_args, get_origin
 
-from quorker_sim.cases.case import FaultKind, OpKind, Point, Step, Target
+from quorker_sim.cases.fault_table import KINDS, rule_of
+from quorker_sim.cases.faults import FaultKind, Point, Step, Target
+from quorker_sim.cases.units import WHOLE, Unit
 from quorker_sim.cluster.cases.deployments.vocabulary import (
     CHANGES,
     CLUSTER,
@@ -20,11 +22,11 @@ from quorker_sim.cluster.cases.deployments.vocabulary import (
     Key,
     Word,
 )
-from quorker_sim.cases.fault_table import KINDS, rule_of
-from quorker_sim.cases.units import WHOLE, Unit
-from quorker_sim.scenario_files.case_codec import FieldSpec, slots_of, slots_of_op
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.scenario import Heading
+from quorker_sim.cluster.files.codec import slots_of_op
+from quorker_sim.scenario_files.case_codec import FieldSpec, slots_of
+from quorker_sim.scenario_files.heading import Heading
 from quorker_sim.world.process_ids import ProcessId
 
 NOTES: Final = (

@@ -13,14 +13,17 @@ from dataclasses import is_dataclass
 from typing import Any, Final, cast
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fault_table import On, kinds_on
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.deployments.faults import OF_DATA, OF_RATES, members_at
 from quorker_sim.cluster.cases.deployments.safeguards import DRIFT_MAX_PPM
-from quorker_sim.cases.fault_table import On, kinds_on
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.scenario import Heading, Scenario, Seeds
+from quorker_sim.scenario_files.case_codec import slots_of
+from quorker_sim.scenario_files.heading import Heading, Seeds
+from quorker_sim.scenario_files.scenario import Scenario
 
 F = FaultKind
 K = OpKind

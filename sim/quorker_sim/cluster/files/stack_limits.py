@@ -4,13 +4,15 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorker_core.timing import election_range_ms
-from quorker_sim.cases.case import OF_MEMBERSHIP, Case, FaultKind, OpKind
-from quorker_sim.cluster.cases.deployments.vocabulary import WORDS
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.fault_table import KINDS, On, kinds_on
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cluster.cases.deployments.vocabulary import WORDS
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, OpKind
 from quorker_sim.cluster.cases.subjects import OnStack
-from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.scenario_files.case_codec import slots_of
 
 K = OpKind
 F = FaultKind

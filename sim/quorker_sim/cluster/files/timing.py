@@ -6,13 +6,16 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.timing import HEARTBEATS_PER_ELECTION, SHUTDOWN_SECONDS, TIMINGS, stuck_ms
-from quorker_sim.cases.case import EVENTS_LIMIT, HOUR_NS, FaultKind, Op, OpKind
-from quorker_sim.cluster.cases.long_work import waiting_ns
-from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
+from quorker_sim.cases.case import EVENTS_LIMIT
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cases.fields import HOUR_NS
 from quorker_sim.cases.units import Table, duration_text
-from quorker_sim.scenario_files.case_codec import slots_of
+from quorker_sim.cluster.cases.long_work import waiting_ns
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.scenario_files.limits import ELECTIONS_IN_RECOVERY
+from quorker_sim.cluster.files.limits import ELECTIONS_IN_RECOVERY
+from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.world.units import MS, SECOND
 
 BARE: Final = {"at", "kind", "node"}
@@ -93,7 +96,7 @@ K = FaultKind
 def doubts_of_timing(keys: CaseKeys, written: Container[str]) -> Iterator[str]:
     """Yield where the real stack with `timing` will not answer as a real cluster does. `written`
     has the keys of the scenario."""
-    if not (keys.real and keys.timing and keys.jobs) or keys.simulation:
+    if not (keys.real and keys.timing and keys.jobs) or keys.simulation or keys.deployment:
         return
     kinds = {fault.kind for fault in keys.plan}
     jobs = keys.jobs

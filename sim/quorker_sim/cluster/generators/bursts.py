@@ -9,21 +9,13 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import (
-    OF_MEMBERSHIP,
-    Case,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    Op,
-    OpKind,
-    Target,
-    at_level,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time, with_plan
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.cluster.generators.faults import with_plan
+from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, US

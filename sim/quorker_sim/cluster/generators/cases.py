@@ -7,28 +7,15 @@ of faults and operations need their own stream, not a place in the tuples here.
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorker_sim.cases.case import (
-    GROUPED_MAX,
-    LATENCIES,
-    Case,
-    CaseT,
-    ClockKnobs,
-    DiskKnobs,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Point,
-    RaftKnobs,
-    Trap,
-    by_time,
-    with_ops,
-)
-from quorker_sim.cases.fault_rules import obstacle, without_idle_faults
+from quorker_sim.cases.case import Case, CaseT, by_time
+from quorker_sim.cases.devices import GROUPED_MAX, LATENCIES, DiskKnobs
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.faults import FaultKind, Point, Trap
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore, JobsOnStack
+from quorker_sim.cluster.cases.variants import obstacle, with_ops
 from quorker_sim.cluster.generators import on_stack as real_stack
 from quorker_sim.cluster.generators.bursts import in_bursts
 from quorker_sim.cluster.generators.clients import (
@@ -42,7 +29,6 @@ from quorker_sim.cluster.generators.clients import (
     with_tenants,
 )
 from quorker_sim.cluster.generators.faults import (
-    draw_fault,
     on_files,
     with_damage,
     with_low_disks,
@@ -55,6 +41,7 @@ from quorker_sim.cluster.generators.faults import (
     with_wrong_hosts,
 )
 from quorker_sim.cluster.generators.settings import with_settings, with_store_settings
+from quorker_sim.generators.world import draw_clocks, draw_fault, draw_network, draw_trap
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND, US
 
@@ -173,7 +160,6 @@ def drafted(draw: Stream, seed: int, profile: Profile) -> Case[BareRaft]:
         spares=spares,
         raft=_raft(draw, profile.slower),
         machine=_machine(Stream(seed, "machine knobs")),
-        traps=_traps(Stream(seed, "traps"), chaos_ns),
         dead_in_calm=0 if churns or not draw.chance(250_000) else draw.between(0, (voters - 1) // 2),
         thorough=draw.chance(100_000),
     )
@@ -183,9 +169,10 @@ def drafted(draw: Stream, seed: int, profile: Profile) -> Case[BareRaft]:
         chaos_ns,
         calm_ns=(30 if profile.slower > 1 else 10) * SECOND,
         events_max=400 * profile.ops_max + 20 * chaos_ns // MS * (voters + spares),
-        network=_network(Stream(seed, "network knobs"), chaos_ns),
+        network=draw_network(Stream(seed, "network knobs"), chaos_ns),
         disk=_disk(Stream(seed, "disk knobs")),
-        clocks=_clocks(Stream(seed, "clock knobs"), voters + spares + clients),
+        clocks=draw_clocks(Stream(seed, "clock knobs"), voters + spares + clients),
+        traps=_traps(Stream(seed, "traps"), chaos_ns),
     )
 
 
@@ -288,18 +275,6 @@ def _jobs(seed: int, voters: int) -> JobsKnobs:
     )
 
 
-def _network(draw: Stream, chaos_ns: int) -> NetworkKnobs:
-    return NetworkKnobs(
-        latency=draw.choice(LATENCIES),
-        median_ns=draw.log_uniform(100 * US, 8 * MS),
-        loss_ppm=draw.choice((0, 0, 1_000, 20_000, 150_000)),
-        duplicate_ppm=draw.choice((0, 0, 5_000, 100_000, 300_000)),
-        late_ppm=draw.choice((0, 0, 5_000, 50_000, 300_000)),
-        late_max_ns=draw.log_uniform(10 * MS, max(20 * MS, chaos_ns)),
-        in_order=draw.chance(300_000),
-    )
-
-
 def _disk(draw: Stream) -> DiskKnobs:
     return DiskKnobs(
         latency=draw.choice(LATENCIES),
@@ -318,19 +293,7 @@ def _machine(draw: Stream) -> MachineKnobs:
     )
 
 
-def _clocks(draw: Stream, count: int) -> tuple[ClockKnobs, ...]:
-    if draw.chance(400_000):
-        return count * (ClockKnobs(),)
-    spread = draw.choice((200, 20_000, 90_000))
-    return tuple(
-        ClockKnobs(draw.between(-spread, spread), draw.between(-100_000, 100_000)) for _ in range(count)
-    )
-
-
 def _traps(draw: Stream, chaos_ns: int) -> tuple[Trap, ...]:
     if draw.chance(500_000):
         return ()
-    return tuple(
-        Trap(draw.choice(POINTS), draw.log_uniform(1, 60), draw.log_uniform(MS, chaos_ns // 4))
-        for _ in range(draw.between(1, 5))
-    )
+    return tuple(draw_trap(draw, POINTS, chaos_ns) for _ in range(draw.between(1, 5)))

@@ -7,11 +7,13 @@ from typing import Final
 
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import CHECK_MS
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time, with_jobs, with_ops
+from quorker_sim.cases.case import Case, by_time, with_plan
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.cluster.generators.faults import with_plan
+from quorker_sim.cluster.cases.variants import with_jobs, with_ops
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 

@@ -1,30 +1,20 @@
 """Draws further faults of a seed: on networks, hosts and disks, and by operators."""
 
-from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import (
-    DRAW_MAX,
-    Case,
-    CaseT,
-    Fault,
-    FaultKind,
-    Op,
-    OpKind,
-    Point,
-    Target,
-    Trap,
-    at_level,
-    by_time,
-    with_jobs,
-    with_ops,
-)
-from quorker_sim.cases.fault_rules import DAMAGE_OF_FILES, DAMAGE_OF_LOGS, without_idle_faults
-from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.case import Case, CaseT, with_plan
+from quorker_sim.cases.fault_rules import DAMAGE, DAMAGE_OF_FILES, DAMAGE_OF_LOGS, without_idle_faults
+from quorker_sim.cases.fault_table import On, kinds_on, rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
+from quorker_sim.cluster.cases.variants import UNNOTICED, at_level, with_jobs, with_ops
+from quorker_sim.generators.world import draw_fault, draw_some, narrowed
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -41,46 +31,14 @@ OF_FIRST_STARTS: Final = (
 )  # fmt: skip
 
 
-def with_plan(case: CaseT, more: Iterable[Fault]) -> CaseT:
-    """Return the case with more faults."""
-    return replace(case, plan=by_time((*case.plan, *more)))
-
-
-def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind], *, small: bool = False) -> Fault:
-    """Return a random fault of one of these kinds. With `small`, every order of magnitude of the
-    amount is equally likely."""
-    kind = draw.choice(kinds)
-    low, high = rule_of(kind).bounds
-    return Fault(
-        at_ns=draw.between(0, case.chaos_ns // MS) * MS,
-        kind=kind,
-        for_ns=draw.log_uniform(MS, case.chaos_ns),
-        target=draw.choice((Target.LEADER, Target.LEADER, Target.FOLLOWER, Target.ANY)),
-        node=draw.between(1, len(case.nodes)),
-        amount=draw.log_uniform(low, high) if small and low > 0 else draw.between(low, high),
-    )
-
-
-def _draw_some(draw: Stream, case: Case, kinds: Sequence[FaultKind], count_max: int) -> list[Fault]:
-    """Return a few faults of one or two of these kinds."""
-    some = draw.sample(kinds, draw.between(1, 2))
-    count = draw.log_uniform(1, max(1, count_max))
-    return [draw_fault(draw, case, some, small=True) for _ in range(count)]
-
-
 def with_network_faults(case: CaseT, faults_max: int) -> CaseT:
     """Return the case, for some seeds with links that have little bandwidth, carry messages in
     their real encoding or have further faults."""
     draw = Stream(case.seed, "network, further")
-    network = case.network
-    if draw.chance(100_000):
-        width = draw.log_uniform(20_000, 20_000_000)
-        network = replace(network, bytes_per_s=width, queue_bytes=draw.log_uniform(8 << 10, 1 << 20))
+    network = narrowed(case.network, draw)
     case = replace(case, network=replace(network, wire_bytes=draw.chance(120_000)))
     return (
-        with_plan(case, _draw_some(draw, case, OF_NETWORKS, faults_max // 3))
-        if draw.chance(350_000)
-        else case
+        with_plan(case, draw_some(draw, case, OF_NETWORKS, faults_max // 3)) if draw.chance(350_000) else case
     )
 
 
@@ -89,7 +47,7 @@ def with_wrong_hosts(case: CaseT, faults_max: int) -> CaseT:
     members."""
     draw = Stream(case.seed, "hosts, further")
     kinds = OF_HOSTS + OF_CLIENTS if case.subject.clients else OF_HOSTS
-    return with_plan(case, _draw_some(draw, case, kinds, faults_max // 3)) if draw.chance(300_000) else case
+    return with_plan(case, draw_some(draw, case, kinds, faults_max // 3)) if draw.chance(300_000) else case
 
 
 def with_operators(case: CaseT) -> CaseT:
@@ -213,7 +171,7 @@ def with_troubled_raise(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     points = [(Point.ELECTED, draw.between(2, 4))]
     points += [(Point.RAISE_ISSUED, nth) for nth in (1, 2, 3) if draw.chance(400_000)]
     traps = [Trap(point, nth, draw.log_uniform(MS, election_ns)) for point, nth in points]
-    case = with_plan(case, faults).changed(traps=(*case.subject.traps, *traps))
+    case = with_plan(case, faults).changed(traps=(*case.traps, *traps))
     return with_jobs(case, serves_from=draw.choice((NEWEST - 1, NEWEST, NEWEST)))
 
 
@@ -224,7 +182,7 @@ def with_crashes_at_first_start(case: CoreCaseT) -> CoreCaseT:
         Trap(point, draw.log_uniform(1, 3 * case.subject.voters), draw.log_uniform(MS, case.chaos_ns // 4))
         for point in draw.sample(OF_FIRST_STARTS, draw.between(1, 3))
     ]
-    return case.changed(traps=(*case.subject.traps, *traps))
+    return case.changed(traps=(*case.traps, *traps))
 
 
 def _with_visitors(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
@@ -279,9 +237,20 @@ def on_files(case: CoreCaseT, share_ppm: int, faults_max: int) -> CoreCaseT:
         segment_bytes=draw.choice((1_024, 2_048, 4_096, 16_384)),
         reserve_bytes=draw.choice((0, 0, 4_096)),
     )
-    faults = _draw_some(draw, case, OF_FILES, faults_max // 2)
+    faults = draw_some(draw, case, OF_FILES, faults_max // 2)
     dead = case.subject.dead_in_calm
     if draw.chance(600_000) and not case.subject.spares:
-        faults += _draw_some(draw, case, DAMAGE_OF_FILES, faults_max // 4)
+        faults += draw_some(draw, case, DAMAGE_OF_FILES, faults_max // 4)
         dead = 0  # a member that lost its term and vote needs all other members before it may vote again
     return with_plan(case, faults).changed(disk=disk, dead_in_calm=dead)
+
+
+@cache
+def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = False) -> tuple[FaultKind, ...]:
+    """Return the kinds of faults that can affect a case with these features. A case with spare
+    nodes can change its membership, so it gets no disk damage."""
+    missing = {"clients": not jobs, "wall clocks": not jobs, "files": not files}
+    beside = {kind for kind in FaultKind if missing.get(rule_of(kind).of)}
+    beside |= DAMAGE if spares else set()
+    beside |= {*UNNOTICED} if steady else set()
+    return tuple(kind for kind in kinds_on(On.FAST) if kind not in beside)

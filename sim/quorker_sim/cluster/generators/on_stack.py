@@ -4,24 +4,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import (
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-    with_jobs,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, StackCaseT
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.files.stack_limits import FURTHER_OPS, LIKELY_OPS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND

@@ -9,17 +9,12 @@ from typing import Final
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
-from quorker_sim.cases.case import (
-    Case,
-    CaseT,
-    FieldValues,
-    MachineKnobs,
-    OpKind,
-    RaftKnobs,
-    SizeKnobs,
-    with_jobs,
-)
+from quorker_sim.cases.case import Case, CaseT
+from quorker_sim.cases.fields import FieldValues
+from quorker_sim.cluster.cases.knobs import MachineKnobs, RaftKnobs, SizeKnobs
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.world.randomness import Stream
 
 # The share of runs without a job store that get the slow checks that members act in time.

@@ -22,6 +22,7 @@ from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.queries.rows import BlockerRow
 from quorker_core.jobs.records.lifecycle import FINISHED
 from quorker_sim.cluster.cases.sizes import resized
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import ROUNDING_NS, Ending, Lease, Ledger
 from quorker_sim.cluster.stories.job_table import JobRecord, Work, job_records, work_of
 from quorker_sim.cluster.stories.outages import Period, outages
@@ -121,7 +122,7 @@ class Accounts:
         new = [job for job in jobs if job.id not in self._parts]
         if not new:
             return
-        with resized(self.story.facts.sizes):
+        with resized(facts_of(self.story).sizes):
             waits = self._waits(new)
         for job in new:
             self._parts[job.id] = [*self._divided(job, waits[job.id])]
@@ -138,11 +139,11 @@ class Accounts:
 
     def _waits(self, jobs: Sequence[JobRecord]) -> dict[str, list[Part]]:
         """Return the beginnings of the parts in which the jobs are stored but not leased."""
-        ledger = Ledger(self.story.facts)
+        ledger = Ledger(facts_of(self.story))
         waits = {job.id: list[Part]() for job in jobs}
         causes: dict[str, list[Part]] = {}  # of each job, as of the last entry
         last_ns = max(job.until_ns for job in jobs)
-        for committed in self.story.facts.committed[: self.ledger.applied]:
+        for committed in facts_of(self.story).committed[: self.ledger.applied]:
             if committed.at_ns > last_ns:
                 break
             for each, parts in causes.items():
@@ -169,7 +170,7 @@ class Accounts:
         """Return what the leases add to a blocker, or ""."""
         if part.kind == "postponed":
             earlier = [each for each in job.leases if each.from_ns <= part.from_ns]
-            if earlier and earlier[-1].token in self.story.facts.unfit:
+            if earlier and earlier[-1].token in facts_of(self.story).unfit:
                 return fill("{} cannot take its arguments", client(self.ledger.worker(earlier[-1].session)))
         if part.kind == "workers_busy":
             leases = (lease for other in self.jobs if _outranks(other, job) for lease in other.leases)
@@ -191,7 +192,7 @@ class Accounts:
         yield Part("attempt", work.from_ns, subject=worker)
         stops_ns = [end_ns if work.to_ns is None else work.to_ns]
         # A freeze that outlasts the lease ends the attempt, unless that runs in a worker process.
-        if is_lost and lease.token not in self.story.facts.process_ends:
+        if is_lost and lease.token not in facts_of(self.story).process_ends:
             stops_ns += [max(began, work.from_ns) for began, to in self._freezes[worker] if to >= end_ns]
         if (stop_ns := min(stops_ns)) < end_ns:
             kind = "lost_lease" if is_lost else "report" if lease.last_report else "lease"
@@ -217,7 +218,7 @@ class Accounts:
         """Return when the process of each worker was frozen."""
         freezes = defaultdict[str, list[Period]](list)
         for span in spans_of(self.story):
-            for worker, host in self.story.facts.hosts.items():
+            for worker, host in self.story.facts.homes.items():
                 if span.kind == "frozen" and span.lane in (worker, host):
                     freezes[worker].append((span.from_ns, span.to_ns))
         return freezes

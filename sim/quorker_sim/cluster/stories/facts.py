@@ -13,10 +13,12 @@ from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cluster.cases.knobs import SizeKnobs
+from quorker_sim.cluster.stories.log_table import IN_SNAPSHOT, log_table
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subject_records import SubjectRecords
 
 CALL_HEADER: Final = "quorker-scenario-call"
-IN_SNAPSHOT: Final = 0  # stands for the term of an entry that a member got only as a snapshot
 PADDING: Final = b" "  # makes the arguments of a job larger
 EDITED: Final = b", edited "  # separates the first arguments of a job from what an edit has added
 
@@ -80,10 +82,11 @@ class TornWrite:
     lost: tuple[int, ...]
 
 
-class Facts:
+class Facts(SubjectRecords):
     """Collects the facts of one run. `now` returns the true time."""
 
     def __init__(self, now: Callable[[], int]) -> None:
+        super().__init__()
         self.log_changes: list[LogChange] = []
         self.committed: list[CommittedEntry] = []
         self.stores: dict[int, bytes] = {}  # the job store before a position of `committed`; b"" is empty
@@ -91,7 +94,6 @@ class Facts:
         self.keeps_history = False  # Only real members store the jobs that leave their memory.
         self.move_every = 0  # the `MOVE_EVERY` of the stores, which the run of an App lowers
         self.orders: Mapping[bytes, Ordered] = {}  # by the arguments of the job
-        self.hosts: dict[str, str] = {}  # the process in which each client of a scenario lives, by lanes
         self.torn_writes: list[TornWrite] = []
         self.probes: list[list[str]] = []  # for each probe, the list that will get its job's id
         self.given_up: set[int] = set()  # the tokens of leases that their holders took to be over
@@ -122,12 +124,22 @@ class Facts:
         return bool(self.about_app)
 
     @property
+    def has_logs(self) -> bool:
+        return bool(self.log_changes)
+
+    def logs_at(self, at_ns: int) -> dict[int, list[int]]:
+        """Return the term of each entry of each member at an instant."""
+        members = sorted({change.member for change in self.log_changes})
+        return {member: self.log_at(member, at_ns)[0] for member in members}
+
+    def log_lines(self, at_ns: int, index: int) -> list[str]:
+        return [*log_table(self.logs_at(at_ns), index)]
+
+    @property
     def probe_jobs(self) -> set[str]:
-        """Return the ids of the jobs with which the simulator tests the recovery."""
         return {job_id for ids in self.probes for job_id in ids}
 
     def bookmark(self) -> Callable[[], None]:
-        """Return a function that drops the facts that are recorded from now on."""
         changes = len(self.log_changes)
         committed = len(self.committed)
         probes = len(self.probes)
@@ -236,3 +248,10 @@ def _differing(content: bytes, written: bytes) -> set[int]:
         for start in range(0, len(written), SECTOR_BYTES)
         if content[start : start + SECTOR_BYTES] != written[start : start + SECTOR_BYTES]
     }
+
+
+def facts_of(story: Story) -> Facts:
+    """Return the facts of a story of quorker's cluster, which begin with the first call."""
+    if not isinstance(story.facts, Facts):
+        story.facts = Facts(lambda: story.now())  # The simulator replaces `now`.
+    return story.facts

@@ -32,8 +32,9 @@ from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
 from quorker_sim.cluster.stories.facts import CommittedEntry, Facts
-from quorker_sim.stories.names import lane_of, process_lane
 from quorker_sim.cluster.stories.slots import Slots, passed_slots
+from quorker_sim.stories.names import lane_of, process_lane
+from quorker_sim.stories.story import Story
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.units import MS
@@ -172,7 +173,7 @@ class Ledger:
             return [*self.sessions].index(session) + 1
         lane = process_lane(self.holder(session))
         process = ProcessId(lane)
-        return process.number if process.is_client or lane in self._facts.hosts.values() else 0
+        return process.number if process.is_client or lane in self._facts.homes.values() else 0
 
     def true_ns(self, wall_ms: int) -> int:
         """Return when the wall clock of the last entry reaches a time, unless it jumps."""
@@ -379,3 +380,8 @@ def commands_in(entry: Entry) -> Iterator[tuple[int, int, c.Command]]:
         for session, seq, wire in wires:
             with suppress(BadCommand):
                 yield session, seq, c.decode(wire)
+
+
+def ledger_of(story: Story) -> Ledger | None:
+    """Return the ledger of a story, which it has once it is narrated."""
+    return story.ledger if isinstance(story.ledger, Ledger) else None

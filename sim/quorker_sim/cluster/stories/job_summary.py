@@ -10,11 +10,12 @@ from typing import Final
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.cluster.cases.deployments.task_calls import BUILT_IN_TASK
 from quorker_sim.cluster.stories.accounts import FROZEN, NO_LEADER, PARTS, Accounts, Part
-from quorker_sim.stories.calls import UNKNOWN, CallRecord
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import ROUNDING_NS
 from quorker_sim.cluster.stories.job_table import LOST, JobRecord, by_task, longest_waiting, worst_first
 from quorker_sim.cluster.stories.slots import Slots, overdue_slots
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.calls import UNKNOWN, CallRecord
+from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted, format_duration, format_instant, listed
 from quorker_sim.world.text import Tag, fill, job_id, joined, rewritten, tagged
 from quorker_sim.world.units import SECOND
@@ -188,7 +189,7 @@ def latencies(jobs: Sequence[JobRecord]) -> Iterator[str]:
 def slots_without_jobs(accounts: Accounts) -> Iterator[str]:
     """Yield a line for each schedule of which a slot has no job."""
     ledger = accounts.ledger
-    if not accounts.story.facts.has_app:
+    if not facts_of(accounts.story).has_app:
         return
     last_wt = ledger.wall_ms(accounts.story.events[-1].at_ns - FIRES_WITHIN_NS)
     schedules = defaultdict[str, list[Slots]](list)

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED, SUCCEEDED
-from quorker_sim.stories.events import EventKind
-from quorker_sim.cluster.stories.facts import Facts, name_of
+from quorker_sim.cluster.stories.facts import Facts, facts_of, name_of
 from quorker_sim.cluster.stories.holders import Ending, Lease, Ledger
+from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.world.text import Text, job_id
 
@@ -122,7 +122,7 @@ def job_records(story: Story, ledger: Ledger, work: Mapping[int, Work]) -> list[
         if lease.kind != "lock":
             leases[lease.subject].append(lease)
     probes = story.facts.probe_jobs
-    surviving = story.facts.surviving_index
+    surviving = facts_of(story).surviving_index
     calls = {key: position for position, call in enumerate(story.calls) for key in call.jobs}
 
     def record(job: Job) -> JobRecord:
@@ -140,7 +140,7 @@ def job_records(story: Story, ledger: Ledger, work: Mapping[int, Work]) -> list[
             cause=ON_NO_DISK if is_lost else cause_of(job),
             ready_ns=slot_ns if slot_ns is not None and ready_ns == stored_ns else ready_ns,
             starts_ns=[work.get(each.token, each).from_ns for each in runs],
-            reasons=[_why_repeated(each, story.facts) for each in runs[:-1]],
+            reasons=[_why_repeated(each, facts_of(story)) for each in runs[:-1]],
             workers=[ledger.worker(each.session) for each in runs],
             leases=leases[job.id],
             spec=job.spec,

@@ -10,6 +10,7 @@ cluster commits nothing, so an earlier fault may have done no harm.
 from collections.abc import Iterator
 from typing import Final
 
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.spans import concerns_members
 from quorker_sim.stories.story import Story
@@ -20,7 +21,7 @@ UNSEATING: Final = (EventKind.CRASH, EventKind.PAUSE, EventKind.ROLE)
 
 def outages(story: Story) -> Iterator[Period]:
     """Yield the start and the end of each outage."""
-    commits_ns = {each.at_ns for each in story.facts.committed}
+    commits_ns = {each.at_ns for each in facts_of(story).committed}
     leader = ""
     began_ns: int | None = None
     is_unseated = False

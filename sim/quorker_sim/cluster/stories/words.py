@@ -1,6 +1,5 @@
-"""Describes messages, records and commands in plain words, for stories."""
+"""Describes quorker's messages, records and commands in plain words, for stories."""
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
@@ -14,13 +13,14 @@ from quorker_core.jobs.commands.catalogue import COMMANDS, decode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.member.state_machine import MachineCommand, unpack_value
-from quorker_core.packing import Decoded, UserValue, unpackb
+from quorker_core.packing import Decoded, unpackb
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ConfigChange
 from quorker_core.raft.effects import Persist
-from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.stories.events import NO_TRAIT, Message, Note, Trait, things_in
 from quorker_sim.stories.foreign_text import recognized
+from quorker_sim.stories.words import VALUE_CHARS_MAX, Replied, format_value, shortened
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.text import (
     Tag,
@@ -41,13 +41,10 @@ from quorker_sim.world.text import (
 )
 from quorker_sim.world.violation import Reference, call_of
 
-COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
 GROUPS_CACHED: Final = 256  # Each is told in several messages and writes.
-VALUE_CHARS_MAX: Final = 120
 NO_OPTIONS: Final = "no options"
 OF_JOBS: Final = ("state", "job")  # the queries that take the id of a job
-_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+")
 _CHANGES: Final = {
     ChangeKind.ADD_VOTER: "add {} as a voter",
     ChangeKind.REMOVE: "remove {}",
@@ -67,29 +64,6 @@ class Forwarded:
     group: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Foreign:
-    """Holds a message between the hosts of another protocol (see `quorker_sim.Hosts`)."""
-
-    said: object
-
-
-@dataclass(frozen=True, slots=True)
-class Request:
-    """Carries a call of `SimulatedClient.ask`."""
-
-    number: int
-    value: UserValue
-
-
-@dataclass(frozen=True, slots=True)
-class Reply:
-    """Carries a host's answer to the request `number`."""
-
-    number: int
-    value: UserValue
-
-
 class Call(NamedTuple):
     """Names a command that a client sends, and the things that it is about."""
 
@@ -103,14 +77,6 @@ class Submitted(NamedTuple):
 
     session: int
     calls: list[Call]
-
-
-class Replied(NamedTuple):
-    """Is the body of a member's answer to a command. `outcome` says it in words."""
-
-    session: int
-    seq: int
-    outcome: str
 
 
 class Refused(NamedTuple):
@@ -196,17 +162,6 @@ def keys_in(record: object) -> list[str]:
 
 def _is_record(value: object) -> bool:
     return is_dataclass(value) or hasattr(value, "_fields")
-
-
-def text_of(value: object) -> str:
-    """Return the `repr` of a user's value, without the addresses of objects."""
-    return _ADDRESS.sub("", repr(value))
-
-
-def format_value(value: object) -> str:
-    """Return a user's value as a short text that is the same in every process."""
-    text = text_of(value)
-    return text if len(text) <= VALUE_CHARS_MAX else f"{text[: VALUE_CHARS_MAX - 1]}…"
 
 
 def format_configuration(conf_state: m.ConfState) -> str:
@@ -314,29 +269,17 @@ def format_message(message: Any) -> str:
     describe = _DESCRIPTIONS.get(kind)
     if describe is not None:
         return Text(kind.__name__, _of_term(message.term), ": ", describe(message))
-    if isinstance(message, Foreign):
-        return _format_foreign(message.said)
     group = getattr(message, "group", None)
     return fill("{}: {}", kind.__name__, format_group(group)) if isinstance(group, bytes) else kind.__name__
 
 
-def _format_foreign(said: object) -> str:
-    if isinstance(said, Request):
-        return f"request {said.number}: {said.value!r}"
-    if isinstance(said, Reply):
-        return f"answer to request {said.number}: {said.value!r}"
-    return repr(said)
-
-
 def message_to(peer: str, message: object) -> Message:
-    """Return the data of the event in which a member or a host sends a message."""
+    """Return the data of the event in which a member sends a message."""
     return Message(peer, format_message(message), message)
 
 
 def message_details(message: object) -> dict[str, Any]:
     """Return the properties by which the diagram filters and colors a message."""
-    if isinstance(message, Foreign):
-        return {"message": type(message.said).__name__}
     name = type(message).__name__
     if isinstance(message, m.AppendEntries) and not message.entries:
         name = "AppendEntries (empty)"
@@ -420,11 +363,6 @@ def answered(act: str, arguments: Arguments) -> list[tuple[int, int]]:
     if act == "on_opened":
         return [(0, arguments[0])]
     return [(arguments[0], arguments[1])] if act == "on_reply" else []
-
-
-def shortened(names: Sequence[str], shown: int = COMMANDS_SHOWN) -> str:
-    more = len(names) - shown
-    return Text(joined(", ", names[:shown]), fill(" and {} more", more) if more > 0 else "")
 
 
 def describe_write(record: Persist) -> Note:

@@ -14,26 +14,26 @@ from dataclasses import replace
 from functools import partial
 
 from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
-from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.cases.fault_table import UNNOTICED
-from quorker_sim.sans_io.network_faults import End, Faults, Strike, missed
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.stories.words import damaged_disk
 from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.world.crash_states import UNLIMITED, Image
 from quorker_sim.disks.damage import DAMAGE, FilesAtRest
 from quorker_sim.disks.damaged_copies import check_damaged_copy
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
 from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.disks.record_files import RecordFiles
 from quorker_sim.oracles.raft_checks import FIRST, majorities_of
+from quorker_sim.sans_io.faults import End, Faults, Strike, missed
 from quorker_sim.stories.events import EventKind
-from quorker_sim.cluster.stories.words import damaged_disk
+from quorker_sim.world.crash_states import UNLIMITED, Image
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream, mix
 from quorker_sim.world.violation import Violation
 
 
-class LogDamage(Faults):
+class LogDamage(Faults[SimWorld, MemberHost]):
     """Damages the simulated disks that store log records instead of files. Fewer than half of each
     voter set may have lost data at the same time."""
 
@@ -124,7 +124,7 @@ def _act_as_operator(disk: SimDisk, fault: Fault) -> None:
     disk.set_rejoin_flag(disk.durable.unmarked is DataLoss.HARD_STATE)
 
 
-class FileFaults(Faults):
+class FileFaults(Faults[SimWorld, MemberHost]):
     """Damages the simulated disks that store files, and lists their members in `damaged`. Each
     member is damaged at most once, so that later damage cannot hide the first."""
 

@@ -16,17 +16,18 @@ from quorker_core.raft import effects as e
 from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
-from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
+from quorker_sim.cases.faults import DURABLE, PERSIST_ISSUED, RELEASED, Point
+from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.core_engine.members.observer import Observer
 from quorker_sim.core_engine.members.world import SimWorld
+from quorker_sim.core_engine.network.message_keys import name_of
+from quorker_sim.disks.record_disk import SimDisk, SnapshotState
 from quorker_sim.sans_io.links import Delivery
 from quorker_sim.sans_io.recording import inbox_for
-from quorker_sim.disks.record_disk import SimDisk, SnapshotState
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import Callback, ignore
-from quorker_sim.core_engine.network.message_keys import name_of
 from quorker_sim.world.units import MS
 
 NO_TIMER: Final = 1 << 62  # later than any deadline

@@ -28,25 +28,25 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleChanged
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
+from quorker_sim.cases.faults import AFTER_APPLY, BEFORE_APPLY, Point
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.membership import address_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.sans_io.links import KIND_SHIFT, Delivery
 from quorker_sim.core_engine.oracles.memory import LogShare, weigh
 from quorker_sim.core_engine.oracles.prompt_members import WatchedMember
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.bounds import LogBounds
 from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.true_answers import SimQuery
+from quorker_sim.sans_io.links import KIND_SHIFT, OTHER_KIND, Delivery
 from quorker_sim.stories.events import STOPS, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
-from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
-from quorker_sim.core_engine.network.message_keys import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
@@ -470,7 +470,7 @@ class MemberNode(MemberHost):
 
     def _send_to_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
         self._told += 1
-        name = BETWEEN_MEMBERS << KIND_SHIFT | key(self.world.case.seed, self.incarnation, self._told) >> 30
+        name = OTHER_KIND << KIND_SHIFT | key(self.world.case.seed, self.incarnation, self._told) >> 30
         # These messages are never duplicated: members count refusals, and rely on TCP not to repeat
         # any.
         network = self.world.network

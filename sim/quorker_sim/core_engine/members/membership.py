@@ -17,7 +17,7 @@ from quorker_core.member.membership_changes import (
 from quorker_core.member.replica import Replica
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Transition
 from quorker_core.raft.messages import EntryKind, NodeId
-from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

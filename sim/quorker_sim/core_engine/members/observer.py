@@ -10,6 +10,8 @@ from quorker_core.raft import effects as e
 from quorker_core.raft import invariants
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, Message, NodeId
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.words import describe_write, format_configuration, message_details
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import SimDisk
@@ -17,7 +19,6 @@ from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.stories.events import REJOINS, Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
-from quorker_sim.cluster.stories.words import describe_write, format_configuration, message_details
 from quorker_sim.world.text import Tag, Text, entry, fill, member
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
@@ -57,7 +58,7 @@ class Observer:
         self._read_floors: dict[int, int] = {}
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
         if self._story is not None and isinstance(disk, FileDisk):
-            disk.facts = self._story.facts
+            disk.facts = facts_of(self._story)
             add = partial(self._story.add, f"d{node_id}", EventKind.NOTE)
             disk.tell = lambda words: add(recognized(words))
 
@@ -87,7 +88,7 @@ class Observer:
             vote = fill("its vote for {}", member(raft.voted_for)) if raft.voted_for else "no vote"
             text = fill("starts in term {} with a log to {} and {}", raft.term, raft.last_index, vote)
             self._story.recovered(self._id, text, raft.term, raft.commit_index)
-            self._story.facts.on_log(raft)
+            facts_of(self._story).on_log(raft)
             if raft.rejoining is not None:
                 self._story.add(self._lane, EventKind.NOTE, REJOINS)
 
@@ -123,7 +124,7 @@ class Observer:
     def on_step(self, raft: Raft) -> None:
         """Check the core after an input, if its commit index, term or configuration has changed."""
         if self._story is not None:
-            self._story.facts.on_log(raft)
+            facts_of(self._story).on_log(raft)
         seen = self._seen
         if (
             raft.commit_index != seen.commit_index

@@ -14,9 +14,12 @@ from quorker_core.packing import Decoded
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import OnCore
-from quorker_sim.sans_io.links import Network
-from quorker_sim.sans_io.recording import across
+from quorker_sim.cluster.stories.words import answered, asks, line_message
 from quorker_sim.oracles.true_answers import SimQuery
+from quorker_sim.sans_io.links import Network
+from quorker_sim.sans_io.recording import released_by
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
@@ -118,7 +121,7 @@ class SimConnection:
             member = f"n{self.member.id}"
             client = f"c{self.client.id}"
             ends = (client, member) if end else (member, client)
-            across(story, ends, act, arguments, lambda narrated: self._move(end, narrated, arguments))
+            _across(story, ends, act, arguments, lambda narrated: self._move(end, narrated, arguments))
         else:
             self._move(end, act, arguments)
 
@@ -156,3 +159,31 @@ class SimConnection:
         self._sent += 1
         knobs = self._world.network.knobs
         return latency_ns(LATENCIES[knobs.latency], knobs.median_ns, mix(self._key + self._sent) >> 48)
+
+
+def _across(
+    story: Story,
+    ends: tuple[str, str],
+    act: Callable[..., None],
+    arguments: tuple[object, ...],
+    move: Callable[[Callable[..., None]], None],
+) -> None:
+    """Record a call between a client and a member as a message event in `story`.
+
+    `move` is called with the function that delivers the message.
+    """
+    source, target = ends
+    message, details = line_message(target, act.__name__, arguments)
+    requested = story.requested(answered(act.__name__, arguments))
+    number = story.add(source, EventKind.SEND, message, requested, to=target, **details)
+    story.remember(asks(act.__name__, arguments), number)
+
+    def deliver(*given: object) -> None:
+        released, story.cause = story.cause, number
+        arrival = message.arriving_from(source)
+        story.begin(target, EventKind.DELIVER, arrival, released_by(released, number), sent=number, **details)
+        act(*given)
+
+    before, story.cause = story.cause, number
+    move(deliver)
+    story.cause = before

@@ -6,6 +6,8 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorker_core.raft import messages as m
+from quorker_sim.cases.units import MESSAGES
+from quorker_sim.sans_io.links import OTHER_KIND
 
 _ABOUT: Final[dict[type, tuple[int, Callable[[Any], int]]]] = {
     m.AppendEntries: (1, lambda message: message.previous_index + len(message.entries)),
@@ -26,8 +28,8 @@ _ABOUT: Final[dict[type, tuple[int, Callable[[Any], int]]]] = {
 
 _HEADS: Final = {of: (kind << 50, about) for of, (kind, about) in _ABOUT.items()}
 NAMES: Final = {kind: of.__name__ for of, (kind, _) in _ABOUT.items()}
-BETWEEN_MEMBERS: Final = 20  # the kind of all messages between members that are not Raft's
-FILTERED: Final = {**NAMES, BETWEEN_MEMBERS: "between members"}
+_KINDS: Final = {name: kind for kind, name in NAMES.items()}
+FILTERED: Final = {_KINDS.get(name, OTHER_KIND): name for name in MESSAGES}
 """These are the names by which a filter fault selects a kind of message."""
 
 

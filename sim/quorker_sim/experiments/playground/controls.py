@@ -9,7 +9,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from quorker_sim.cases.case import HOUR_MS, HOUR_NS, Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cases.fields import HOUR_MS, HOUR_NS
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 from quorker_sim.world.units import MS

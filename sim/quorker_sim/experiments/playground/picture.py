@@ -7,17 +7,17 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.raft.messages import NORMAL, AppendResponse, Entry, VoteResponse
+from quorker_sim.cluster.stories.holders import commands_in
+from quorker_sim.cluster.stories.narration.jobs import ShownJob
+from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
 from quorker_sim.oracles.raft_checks import has_quorum
 from quorker_sim.stories.events import StoryEvent
-from quorker_sim.cluster.stories.holders import commands_in
 from quorker_sim.stories.names import Names
-from quorker_sim.cluster.stories.narration.jobs import ShownJob
-from quorker_sim.cluster.stories.narration.sentences import Narration
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.words import shortened
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.process_ids import ProcessId

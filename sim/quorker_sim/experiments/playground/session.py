@@ -10,14 +10,16 @@ from contextlib import ExitStack, contextmanager
 from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, by_time
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
 from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
 from quorker_sim.runner.any_case import build
-from quorker_sim.scenario_files.limits import check_case
-from quorker_sim.cluster.stories.narration.sentences import Narration
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import mutant_named

@@ -5,7 +5,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, JobsKnobs, NetworkKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import NetworkKnobs
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.programs.databases.service import SETUP_LEAD_MS, Service
 from quorker_sim.programs.processes.hosts import Installation

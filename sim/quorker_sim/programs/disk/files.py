@@ -23,7 +23,7 @@ from zlib import crc32
 
 from quorker.isolation.effects import CHANGING, STREAMS
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
-from quorker_sim.cases.case import Step
+from quorker_sim.cases.faults import Step
 from quorker_sim.programs.disk import file_locks, finalizers, overlay, reads, terminal
 from quorker_sim.programs.disk.overlay import ROOT, Inode, fail, inode_of, simulated_name
 from quorker_sim.programs.network.message_words import shown

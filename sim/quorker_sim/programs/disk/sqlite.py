@@ -28,7 +28,7 @@ from weakref import WeakSet, ref
 
 from quorker.isolation.effects import Effect
 from quorker.isolation.immutable_types import replaced_methods
-from quorker_sim.cases.case import Step
+from quorker_sim.cases.faults import Step
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.programs.disk import files, guard, overlay
 from quorker_sim.programs.disk.sqlite_attach import EXPLAINS_ATTACH, Authorizer, authorize, with_literals

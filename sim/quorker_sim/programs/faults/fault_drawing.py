@@ -4,8 +4,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Target, by_time
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
+from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.generators.on_stack import disturbs_clients, draw_fault
 from quorker_sim.harness.step_survey import LEAD_NS
 from quorker_sim.programs.faults.host_faults import OF_ONE_HOST

@@ -15,8 +15,9 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import Final
 
-from quorker_sim.cases.case import Case, FaultKind, Step, by_time
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.faults import FaultKind, Step
 from quorker_sim.harness.durations import QUIET_EVERY
 from quorker_sim.harness.step_drawing import (
     at_steps,

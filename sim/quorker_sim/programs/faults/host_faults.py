@@ -5,17 +5,17 @@ from typing import Any, Final
 
 import trio
 
-from quorker_sim.cases.case import Fault, FaultKind
-from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
 from quorker_sim.cases.fault_targets import links_across
 from quorker_sim.cases.fault_words import FaultStart, NodeWords
-from quorker_sim.world.crash_states import UNLIMITED
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.programs.network.sockets import UNNAMED
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stack_engine.faults import Strike
+from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND
 

@@ -16,7 +16,7 @@ from traceback import walk_stack
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
-from quorker_sim.cases.case import Fault, FaultKind, Step
+from quorker_sim.cases.faults import Fault, FaultKind, Step
 from quorker_sim.harness.user_lines import line_with_caller
 from quorker_sim.programs.network.http_exchanges import record_sent
 from quorker_sim.programs.network.http_story import HttpStory

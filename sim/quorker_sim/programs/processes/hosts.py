@@ -11,7 +11,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from quorker.isolation.effects import NOTHING_REAL, AllowedReal
 from quorker.isolation.error_rule import ExpectedError, leaves_of
-from quorker_sim.cases.case import JobsKnobs
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.programs.databases.service import Engine, Service
 from quorker_sim.programs.disk.turns import TURNS

@@ -26,8 +26,7 @@ import trio
 from quorker.isolation.effects import NOTHING_REAL
 from quorker.isolation.error_rule import leaves_of
 from quorker.isolation.timed_uuids import TimedUuids
-from quorker_sim.cases.case import Fault, Step
-from quorker_sim.world.crash_states import Image
+from quorker_sim.cases.faults import Fault, Step
 from quorker_sim.harness.step_faults import OF_DISKS, StepFaults
 from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.user_lines import place_of_call, this_thread
@@ -47,6 +46,7 @@ from quorker_sim.stack_engine.threads import (
     is_simulated_thread,
 )
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventData, EventKind, Note, Trait
+from quorker_sim.world.crash_states import Image
 from quorker_sim.world.randomness import key
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation

@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import Fault, FaultKind, Step
+from quorker_sim.cases.faults import Fault, FaultKind, Step
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess, here
 from quorker_sim.programs.standard_library import Replacements

@@ -7,9 +7,10 @@ come from a stream of their own, and a fault that waits in vain changes nothing 
 from collections.abc import Sequence
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
+from quorker_sim.cases.case import Case, with_plan
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
 from quorker_sim.cluster.cases.subjects import WithClients
-from quorker_sim.harness.step_drawing import request_times, with_added
+from quorker_sim.harness.step_drawing import request_times
 from quorker_sim.programs.faults.gentle_seeds import Mix, mix_of
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
@@ -36,7 +37,7 @@ def with_call_faults(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
     else:
         faults += (_at_call(draw, at_ns, K.CRASH) for at_ns in others or [first])
         faults.append(_at_call(draw, second, K.CLIENT_CRASH))
-    return with_added(case, (fault for fault in faults if kinds is None or fault.kind in kinds))
+    return with_plan(case, (fault for fault in faults if kinds is None or fault.kind in kinds))
 
 
 def _pause(draw: Stream, case: Case, at_ns: int) -> Fault:

@@ -7,7 +7,7 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.packing import Decoded
-from quorker_sim.cluster.stories.words import format_value
+from quorker_sim.stories.words import format_value
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.text import Tag, Text, fill, hidden, joined
 

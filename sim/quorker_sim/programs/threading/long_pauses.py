@@ -30,7 +30,7 @@ from types import FrameType
 from typing import Final
 
 from quorker.isolation import is_of_simulator
-from quorker_sim.cases.case import Fault, FaultKind, Step
+from quorker_sim.cases.faults import Fault, FaultKind, Step
 from quorker_sim.harness.user_lines import line_with_caller, this_thread
 from quorker_sim.programs.processes.memory import OWN_MAIN
 from quorker_sim.programs.processes.process import ProgramProcess, current

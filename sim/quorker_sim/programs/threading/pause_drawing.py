@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target, by_time
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
 from quorker_sim.programs.faults.gentle_seeds import Mix, mix_of
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND

@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from quorker_sim.cases.case import Step
+from quorker_sim.cases.faults import Step
 from quorker_sim.harness.user_lines import this_thread
 from quorker_sim.programs.processes.process import (
     ProcessCrashed,

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable
 
-from quorker_sim.cases.case import Fault, FaultKind
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.stories.events import EventKind

@@ -13,7 +13,8 @@ import math
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
-from quorker_sim.cases.case import Case, ClockKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.harness.summary import harmless
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.world.units import MS, SECOND
@@ -33,7 +34,7 @@ def has_healthy_world(case: Case) -> bool:
 
 def is_plain(case: Case) -> bool:
     """Return whether a case has requests, and nothing that could excuse an incident."""
-    return bool(case.subject.custom) and not (case.plan or case.subject.traps) and has_healthy_world(case)
+    return bool(case.subject.custom) and not (case.plan or case.traps) and has_healthy_world(case)
 
 
 class Incident(NamedTuple):

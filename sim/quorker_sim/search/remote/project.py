@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES
+from quorker_sim.scenario_files.replay_tokens import ALL_PACKAGES
 from quorker_sim.search.remote.versions import library_folders
 from quorker_sim.world.warning import warn
 
@@ -78,7 +78,7 @@ def _is_source_folder(folder: Path) -> bool:
 
 def _require_reachable(modules: Iterable[object], sent: Mapping[Path, Path]) -> None:
     """A worker might have an older copy of any other file, and no version would tell."""
-    own = [place.parent for place in map(_place_of, REAL_PACKAGES) if place]
+    own = [place.parent for place in map(_place_of, ALL_PACKAGES) if place]
     shared = {*own, *library_folders(), Path(sysconfig.get_path("stdlib")).resolve()}
     for module in modules:
         variables = getattr(module, "__dict__", {})  # Asking a lazy module would run its code.

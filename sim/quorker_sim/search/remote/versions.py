@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from quorker_core.version import VERSION
-from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES, packages_hash
+from quorker_sim.scenario_files.replay_tokens import ALL_PACKAGES, packages_hash
 
 INSTALLERS: Final = ("pip", "setuptools", "wheel")  # `pip freeze` leaves them out too.
 EDITABLE: Final = re.compile(r'"editable":\s*true')
@@ -42,7 +42,7 @@ def installed() -> dict[str, str]:
                 found.setdefault(f"{name} sources", _sources_hash(package))
     return {name: version for name, version in found.items() if name not in INSTALLERS} | {
         "Python": platform.python_version(),
-        "quorker": f"{VERSION} (sources {packages_hash(REAL_PACKAGES)})",
+        "quorker": f"{VERSION} (sources {packages_hash(ALL_PACKAGES)})",
     }
 
 

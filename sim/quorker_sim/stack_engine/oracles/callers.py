@@ -5,7 +5,7 @@ from functools import partial
 from unittest.mock import patch
 
 from quorker_core.session import SessionConfig
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.oracles.replies import Answer, CheckedSession
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.stack import Stack

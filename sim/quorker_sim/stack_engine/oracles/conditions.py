@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorker_core.raft.quorum import is_quorum
 from quorker_core.raft.roles import Candidate
-from quorker_sim.cases.case import DiskKnobs, FaultKind, NetworkKnobs
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.world.process_ids import ProcessId, member_id

@@ -9,15 +9,16 @@ from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import RaftKnobs
+from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.promised_times import MAINTENANCE_MS
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.stack_engine.stack import Stack
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 LOST: Final = "acknowledged is not lost"
@@ -39,7 +40,7 @@ class Checks:
         site.clock.before_jump.append(lambda _: self._on_made(*stack.uncommitted()))
         if site.trace.story is not None:
             self.jobs.on_event = site.trace.story.decide
-            site.trace.story.facts.orders = self.jobs.orders
+            facts_of(site.trace.story).orders = self.jobs.orders
         self.created_at: dict[str, int] = {}  # the log index of each job
         self.returned: set[str] = set()  # the jobs whose task has returned
         self.is_restored = False

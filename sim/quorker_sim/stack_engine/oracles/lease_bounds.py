@@ -14,12 +14,13 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.promised_times import BURST_MS, LOCAL_SHARE, MAINTENANCE_MS
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.violation_words import Phrase
-from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import SECOND
@@ -90,7 +91,7 @@ class LocalDeadlines:
         deadline = self._site.seconds() + (LOCAL_SHARE * length_ms + ROUNDING_MS) * self._ms
         self._deadlines[lease] = max(deadline, self._deadlines.get(lease, 0))
         if (story := self._site.trace.story) is not None:
-            story.facts.deadlines[lease, store.applied_index] = self._site.told_ns(
+            facts_of(story).deadlines[lease, store.applied_index] = self._site.told_ns(
                 round(self._deadlines[lease] * SECOND)
             )
 

@@ -15,9 +15,11 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGr
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
-from quorker_sim.cases.case import Case, FaultKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.lease_situations import DISTURBING, Stake
 from quorker_sim.cluster.cases.subjects import OnStack
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT, Beliefs
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.stack_engine.oracles.conditions import Conditions
@@ -341,12 +343,12 @@ class Holder:
         self._leases.beliefs.let_go(what, token)
         story = self._site.trace.story
         if story is not None and not self.process.is_running:
-            story.facts.shut_down.add(token)
+            facts_of(story).shut_down.add(token)
         if self._connection.lease_seconds > 0:
             return
         self._site.note(Stake.T3.value)
         if story is not None:
-            story.facts.given_up.add(token)
+            facts_of(story).given_up.add(token)
         if self.session_id:  # A lock with a `ttl` outlasts a session that was closed as idle.
             self._on_lost(f"{what} at its local deadline", token=token)
         if self.is_spared:

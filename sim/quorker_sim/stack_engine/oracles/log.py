@@ -9,14 +9,15 @@ from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.replica import Replica
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import ConfState, Entry
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.log_table import IN_SNAPSHOT
+from quorker_sim.cluster.stories.words import format_configuration, format_entry
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.replies import Replies
 from quorker_sim.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stories.events import EventKind, Note, Trait
-from quorker_sim.cluster.stories.facts import IN_SNAPSHOT
-from quorker_sim.cluster.stories.words import format_configuration, format_entry
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
@@ -54,8 +55,8 @@ class CommittedLog:
         self._told: dict[int, tuple[Raft, ConfState]] = {}  # each member's core, as the story knows it
         self._roles: dict[int, tuple[Raft, str, int]] = {}  # its last role and term in the story
         if site.trace.story is not None:
-            site.trace.story.facts.keeps_history = True
-            site.trace.story.facts.begin_log(store)
+            facts_of(site.trace.story).keeps_history = True
+            facts_of(site.trace.story).begin_log(store)
 
     @property
     def commit_index(self) -> int:
@@ -93,7 +94,7 @@ class CommittedLog:
         lane = member_id(raft.node_id)
         if story is None or site.is_over:
             return
-        change = story.facts.on_log(raft)
+        change = facts_of(story).on_log(raft)
         if site.subject.has_users_code:
             return
         core, conf_state = self._told.get(raft.node_id, (None, None))

@@ -17,7 +17,7 @@ from typing import Final
 from quorker_core.jobs.records.lifecycle import DELETED
 from quorker_core.jobs.records.sessions import BUSY_KINDS
 from quorker_core.timing import TIMINGS
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
 from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stack_engine.plain_commands import RealClient

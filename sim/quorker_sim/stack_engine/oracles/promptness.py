@@ -18,10 +18,15 @@ from quorker_core.jobs.queries.jobs import has_waiting
 from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import OpKind
-from quorker_sim.cluster.cases.coverage import LATE_WORK
-from quorker_sim.cluster.cases.promised_times import FAST_SECONDS, SETTLE_SECONDS, SILENT_SETTLE_SECONDS, WAIT_SECONDS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
+from quorker_sim.cluster.cases.coverage import LATE_WORK
+from quorker_sim.cluster.cases.operations import OpKind
+from quorker_sim.cluster.cases.promised_times import (
+    FAST_SECONDS,
+    SETTLE_SECONDS,
+    SILENT_SETTLE_SECONDS,
+    WAIT_SECONDS,
+)
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.violation_words import Phrase

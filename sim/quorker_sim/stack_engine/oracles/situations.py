@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.lease_situations import Held, Stake, Trouble, name_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT
 

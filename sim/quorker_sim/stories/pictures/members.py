@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import Final
 
-from quorker_core.raft.messages import RequestVote, VoteResponse
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
@@ -46,7 +45,7 @@ def draw_members(
     draw_faults(axes, faults, FAULT_ROW)
     for lane, y in rows.items():
         c.write_left(axes, y, c.process_name(story, lane), weight="bold")
-        if not story.facts.log_changes:  # Users' hosts have no roles.
+        if not story.facts.has_logs:  # Users' hosts have no roles.
             c.box(axes, begin_ns / MS, min(end_ns, last_ns) / MS, y, BAR, color=c.PALE, label="running")
     for span in c.within(spans, begin_ns, end_ns):
         if span.lane in rows and span.to_ns > span.from_ns:
@@ -121,6 +120,6 @@ def _draw_messages(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str,
 
 def _purpose(send: StoryEvent) -> tuple[str, str]:
     """Return the name of a message in the legend, and its color."""
-    if isinstance(send.body, RequestVote | VoteResponse) and send.body.pre_vote:
+    if getattr(send.body, "pre_vote", False):
         return PRE_VOTE
     return PURPOSES.get(str(send.details.get("message")), OTHER_MESSAGE)

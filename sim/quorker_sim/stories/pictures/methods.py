@@ -1,14 +1,22 @@
 """Gives every kind of run the same methods for its pictures."""
 
+# Only the runs of quorker's cluster need these modules.
+__lazy_modules__ = [
+    "quorker_sim.cluster.stories.pictures.jobs",
+    "quorker_sim.cluster.stories.pictures.lease",
+    "quorker_sim.cluster.stories.pictures.logs",
+    "quorker_sim.cluster.stories.pictures.torn_write",
+]
+
 from quorker_sim.cases.units import instant_ns
-from quorker_sim.stories.pictures.calls import draw_calls
-from quorker_sim.stories.pictures.canvas import Picture, name_lanes
-from quorker_sim.stories.pictures.explanation import draw_explanation
 from quorker_sim.cluster.stories.pictures.jobs import draw_jobs
 from quorker_sim.cluster.stories.pictures.lease import draw_lease
 from quorker_sim.cluster.stories.pictures.logs import draw_logs
-from quorker_sim.stories.pictures.members import draw_members
 from quorker_sim.cluster.stories.pictures.torn_write import draw_torn_write
+from quorker_sim.stories.pictures.calls import draw_calls
+from quorker_sim.stories.pictures.canvas import Picture, name_lanes
+from quorker_sim.stories.pictures.explanation import draw_explanation
+from quorker_sim.stories.pictures.members import draw_members
 from quorker_sim.stories.questions import Questions
 
 

@@ -20,12 +20,12 @@ from tempfile import TemporaryFile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.cluster.cases.broken_guarantees import breach_words
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport, breach_words
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.case_failure import CaseFailure
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
-from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES, packages_hash, replay_line, seed_line
+from quorker_sim.scenario_files.replay_tokens import ALL_PACKAGES, packages_hash, replay_line, seed_line
 from quorker_sim.scenario_files.scenario import save
 from quorker_sim.search.processes import ANSWERS_AHEAD, SPAWN, Died, Pool, Start, interrupts_wait, start_for
 from quorker_sim.search.remote import Remote, Work
@@ -391,7 +391,7 @@ class _SharedWork:
 def sources_hash() -> str:
     """Return a hash of all packages that a campaign runs. It is taken only once, because the runs
     of this process say nothing about a file that is edited meanwhile."""
-    return packages_hash((*REAL_PACKAGES, *LIBRARIES))
+    return packages_hash((*ALL_PACKAGES, *LIBRARIES))
 
 
 def save_state(path: Path, totals: Totals) -> None:

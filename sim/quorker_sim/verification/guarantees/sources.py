@@ -14,7 +14,8 @@ from enum import StrEnum
 from functools import cache, partial
 from typing import Final
 
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.scenario_files.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 from quorker_sim.verification.mutants import deployments

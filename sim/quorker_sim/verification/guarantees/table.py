@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.broken_guarantees import table_entries
-from quorker_sim.cases.case import RunReport
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name
 

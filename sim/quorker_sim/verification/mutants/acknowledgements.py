@@ -7,7 +7,10 @@ from quorker_core.jobs import capacity
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.steps import handlers as steps
 from quorker_core.jobs.tables import Tables
-from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import StoreKnobs
+from quorker_sim.cluster.cases.operations import Move
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.general.results import KEPT
 from quorker_sim.oracles.general.steps import RECEIVED

@@ -24,7 +24,9 @@ from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import membership_changes
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone

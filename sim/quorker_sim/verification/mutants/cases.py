@@ -10,31 +10,17 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
-from quorker_sim.cases.case import (
-    DRAW_MAX,
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    Move,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Point,
-    RaftKnobs,
-    SizeKnobs,
-    Target,
-    Trap,
-    at_level,
-    by_time,
-    with_ops,
-)
-from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.fault_rules import mask_of_all, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs, SizeKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import Move, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
+from quorker_sim.cluster.cases.variants import at_level, obstacle, with_ops
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.workloads.profiles import (
     CHURN,

@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.oracle_names import ORACLES
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import Scenario

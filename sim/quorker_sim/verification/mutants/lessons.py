@@ -15,7 +15,10 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.packing import Decoded
 from quorker_core.raft import quorum
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles

@@ -46,11 +46,14 @@ from quorker_core.raft.progress import InflightWindow
 from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 from quorker_core.session import ClientSession
-from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs, with_jobs
-from quorker_sim.core_engine.oracles.prompt_members import ANSWERS
-from quorker_sim.core_engine.oracles.prompt_sessions import RETRIES
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import MachineKnobs
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.generators.clients import after_warm_up
 from quorker_sim.cluster.generators.settings import compared
+from quorker_sim.core_engine.oracles.prompt_members import ANSWERS
+from quorker_sim.core_engine.oracles.prompt_sessions import RETRIES
 from quorker_sim.oracles.bounds import BOUNDED, MEMORY, WORK
 from quorker_sim.oracles.expiry import EXPIRES
 from quorker_sim.oracles.general.calls import ACCOUNTED, IN_ORDER

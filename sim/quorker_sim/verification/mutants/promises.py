@@ -10,7 +10,10 @@ from quorker_core.jobs.operators import control, effects
 from quorker_core.jobs.options import continuations, enqueue
 from quorker_core.jobs.steps import children
 from quorker_core.jobs.tables import Tables
-from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import StoreKnobs
+from quorker_sim.cluster.cases.operations import Move
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.general.parents import PARENTS_FIRST
 from quorker_sim.verification.mutants.mutant import Argument, always, around, bug, instead

@@ -17,9 +17,10 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
-from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import ROUND, Held, Trouble, situation_of
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.oracles.removed_safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
@@ -36,6 +37,7 @@ from quorker_sim.verification.mutants.mutant import (
 )
 from quorker_sim.workloads.profiles import LEASES, REAL, expand, expand_plain
 from quorker_sim.workloads.trials.clients import roaming_readers
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:

@@ -6,17 +6,11 @@ Unlike the cases in `cases`, they do not start from a profile, and are as small 
 
 from typing import Final
 
-from quorker_sim.cases.case import (
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    RaftKnobs,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import RaftKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS

@@ -12,20 +12,13 @@ from quorker_core.member.absent_sessions import Absences
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
-from quorker_sim.cases.case import (
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    RaftKnobs,
-    by_time,
-    with_jobs,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore, OnCore
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.generators.faults import with_crashes_at_first_start
 from quorker_sim.verification.mutants.mutant import (
     Original,

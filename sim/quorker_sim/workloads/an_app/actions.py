@@ -17,8 +17,8 @@ from quorker.jobs import AnyHandle
 from quorker.values.payload import decode_result
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_core.replay import RECEIVE_AGAIN, has_name
-from quorker_sim.cases.case import QUEUES
 from quorker_sim.cluster.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.operations import QUEUES
 from quorker_sim.stack_engine.threads import run_in_thread
 from quorker_sim.workloads.an_app import audit
 from quorker_sim.workloads.an_app.api_user import UNDONE_BY, ApiUser

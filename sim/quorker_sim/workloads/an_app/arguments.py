@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 from quorker import Call, Rate
 from quorker.client.step_records import NOTE_PREFIX
 from quorker_core.jobs.records.lifecycle import ENDED, FAILED, SUCCEEDED, UNFINISHED, WAITING
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cluster.cases.operations import QUEUES
 from quorker_sim.workloads.an_app.bodies import STAGE
 from quorker_sim.workloads.an_app.calls import (
     IDLE,

@@ -17,7 +17,7 @@ from quorker.jobs import AnyHandle
 from quorker.values import folders
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cluster.cases.operations import QUEUES
 from quorker_sim.stack_engine.violation_words import mismatch
 from quorker_sim.workloads.an_app.bodies import STAGE
 from quorker_sim.workloads.an_app.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS, TaskCall

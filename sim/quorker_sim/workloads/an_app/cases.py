@@ -5,23 +5,21 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import (
-    ACTIONS,
-    DRAW_MAX,
-    Case,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
+from quorker_sim.cluster.cases.operations import ACTIONS, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, BuiltInApp
-from quorker_sim.cluster.generators.on_stack import APP_FAULTS, READY_NS, draw_fault, moment, with_changes_of_members
+from quorker_sim.cluster.generators.on_stack import (
+    APP_FAULTS,
+    READY_NS,
+    draw_fault,
+    moment,
+    with_changes_of_members,
+)
 from quorker_sim.cluster.generators.on_stack import drawn as drawn_for_commands
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS

@@ -15,8 +15,8 @@ from quorker_core.jobs.levels import LEVEL_3
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILED, PROCESSING
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import OpKind
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.workloads.an_app.calls import Features
 from quorker_sim.workloads.an_app.timeline import (

@@ -27,7 +27,10 @@ from quorker_core.jobs.schedules.commands import RECURRING_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import level_in
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.stack_engine.app_support import replacements
 from quorker_sim.stack_engine.cancellation import cancellable
 from quorker_sim.stack_engine.devices import Process
@@ -38,7 +41,6 @@ from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.violation_words import Phrase, gaps_words
 from quorker_sim.stack_engine.worker import RESTART_SECONDS
 from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
-from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.workloads.an_app import audit, failed_jobs, histories
 from quorker_sim.workloads.an_app.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.workloads.an_app.bodies import APPROVAL

@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterable
 from functools import partial
 
 from quorker_core.raft.effects import Apply, Dropped, ReadFailed, ReadReady
-from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.stories.calls import FAILED, OK, CallRecord
 from quorker_sim.stories.story import Story
 from quorker_sim.workloads.bare_raft.node import Answer, SimNode

@@ -21,7 +21,7 @@ from quorker_core.raft.effects import (
     Truncated,
 )
 from quorker_core.raft.messages import NodeId, SnapshotMeta
-from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
+from quorker_sim.cases.faults import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.record_disk import SimDisk

@@ -14,10 +14,11 @@ from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.core_engine.phases import Phases, Recovery
+from quorker_sim.core_engine.phases import Phases
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.raft_checks import FIRST
+from quorker_sim.sans_io.nodes_run import Recovery
 from quorker_sim.workloads.bare_raft.node import SimNode
 from quorker_sim.workloads.bare_raft.workload import RaftWorkload
 from quorker_sim.world.clock import NodeClock

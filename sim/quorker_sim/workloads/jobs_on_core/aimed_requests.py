@@ -12,10 +12,10 @@ from typing import Final
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.client_requests.store import K, Ways
-from quorker_sim.oracles.queries import SURVEY
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.stories.facts import name_in
+from quorker_sim.oracles.queries import SURVEY
 from quorker_sim.workloads.drawn_requests import DrawnRequests
 from quorker_sim.world.randomness import Stream
 

@@ -18,14 +18,17 @@ from quorker_core.packing import Decoded
 from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import SessionState
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import QUEUES, Op, OpKind
-from quorker_sim.cluster.cases.long_work import CUT_SHORT
-from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.client_requests.enqueues import PLAIN, POISON, EnqueuingClient, is_cut_short
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.client_requests.scripts import disturbs_fetches
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, StoreRequests
+from quorker_sim.cluster.cases.long_work import CUT_SHORT
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.holders import lock_on
+from quorker_sim.cluster.stories.words import asked_to
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.session_client import Dialer, SessionClient
 from quorker_sim.oracles.applied_entries import JobOracles, Order
@@ -34,9 +37,7 @@ from quorker_sim.oracles.replies import Answer
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.calls import NEEDLESS
 from quorker_sim.stories.events import EventKind
-from quorker_sim.cluster.stories.holders import lock_on
 from quorker_sim.stories.trace import What
-from quorker_sim.cluster.stories.words import asked_to
 from quorker_sim.workloads.job_requests import JobRequests
 from quorker_sim.workloads.jobs_on_core.aimed_requests import AimedRequests
 from quorker_sim.workloads.jobs_on_core.scripted_fetch import ScriptedFetch
@@ -356,7 +357,7 @@ class SimClient(SessionClient, EnqueuingClient):
     def _give_up(self) -> None:
         """Stop everything that depends on the session."""
         if (story := self._world.trace.story) is not None and not self._leaving:
-            story.facts.given_up.update(self._executing, self._locks.values())
+            facts_of(story).given_up.update(self._executing, self._locks.values())
         may_release = self.session.state is SessionState.OPEN and not self._leaving
         for token in self.worker.give_up():
             if self._knobs.reliable and may_release:

@@ -15,8 +15,8 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.steps.commands import ENCLOSABLE, StepRecord
 from quorker_core.replay import UNDO
 from quorker_core.session_terms import Resolve
-from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.client_requests.store import OUTCOME_MS, PATIENCE_MS
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
 from quorker_sim.cluster.stories.facts import EDITED, name_in
 from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.workloads.store_alone.fitting import skipping_if_possible

@@ -15,20 +15,23 @@ from quorker_core.jobs.records.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import FASTEST_PPM, FaultKind, Op
+from quorker_sim.cases.devices import FASTEST_PPM
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.sans_io.network_faults import Strike
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.members.member_node import MAINTENANCE_MS
 from quorker_sim.core_engine.members.membership import check_addresses
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.oracles.memory import has_backlog, weigh_at_rest, weigh_client
-from quorker_sim.core_engine.phases import Recovery
 from quorker_sim.core_engine.with_clients import ClientCluster
 from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.overlapping_holders import Beliefs
+from quorker_sim.sans_io.faults import Strike
+from quorker_sim.sans_io.nodes_run import Recovery
 from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.workloads.jobs_on_core.durable_client import DurableClient
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
@@ -70,8 +73,8 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
         story = self.world.trace.story
         if story is not None:
             self.jobs.on_event = story.decide
-            story.facts.orders = self.jobs.orders
-            story.facts.begin_log(self.jobs.store)
+            facts_of(story).orders = self.jobs.orders
+            facts_of(story).begin_log(self.jobs.store)
         self._builds = Builds() if has_upgrades(self.case.of(JobsOnCore)) else None
 
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> ReplicaNode:

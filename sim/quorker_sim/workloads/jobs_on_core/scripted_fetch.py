@@ -13,11 +13,12 @@ from quorker_core.jobs.queries.jobs import has_waiting
 from quorker_core.packing import Decoded
 from quorker_core.session import RENEW_SHARE
 from quorker_core.session_terms import FETCH_RENEW_MS_MAX, LEASE_SHARE
-from quorker_sim.cases.case import JobsKnobs, Op
 from quorker_sim.client_requests.scripts import OFFERED, POLL_MS, settlement
 from quorker_sim.client_requests.store import OUTCOME_MS
-from quorker_sim.oracles.overlapping_holders import Beliefs
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.stories.holders import fetch_of
+from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:

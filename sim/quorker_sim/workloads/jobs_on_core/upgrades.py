@@ -27,15 +27,17 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, InstallSnapshot, NodeId
 from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import Case, Fault, FaultKind, Point, lowest_served
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Point
+from quorker_sim.cluster.cases.knobs import lowest_served
 from quorker_sim.cluster.cases.subjects import WithClients
-from quorker_sim.sans_io.network_faults import End, missed
+from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.sans_io.links import Delivery
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
-from quorker_sim.cluster.stories.words import Forwarded
+from quorker_sim.sans_io.faults import End, missed
+from quorker_sim.sans_io.links import Delivery
 from quorker_sim.workloads.jobs_on_core.levels import Levels
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
 from quorker_sim.world.clock import NodeClock

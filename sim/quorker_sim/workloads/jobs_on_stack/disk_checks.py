@@ -16,17 +16,17 @@ from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import AppendResponse, Entry, Message, VoteResponse
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotResult
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.promised_times import SEAL_SECONDS
-from quorker_sim.world.crash_states import UNLIMITED
+from quorker_sim.cluster.stories.words import format_message
 from quorker_sim.disks.file_disk import FINAL_FSYNC, SERVED
 from quorker_sim.oracles.raft_checks import has_a_say
 from quorker_sim.stack_engine.faults import is_receiving
 from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.stack import AGREED
-from quorker_sim.cluster.stories.words import format_message
 from quorker_sim.workloads.jobs_on_stack.small_limits import CLAIM_ENTRIES
+from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import About, Violation
 from quorker_transport.directory import snapshot_sender

@@ -14,7 +14,10 @@ from typing import Final, get_type_hints
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import LEVELS, NEWEST
-from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import StoreKnobs
+from quorker_sim.cluster.cases.operations import Move
 from quorker_sim.cluster.cases.store_moves import COMMANDS, FEATURE_OF, FEATURES, OTHER_MOVES
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.cluster.generators.settings import small_sizes

@@ -12,7 +12,7 @@ from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import FINISHED
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cluster.cases.knobs import SizeKnobs
 from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.oracles.general.copies import MovingStore, copy_miscounts
 from quorker_sim.oracles.history_answers import check_answers, check_inexact_counts

@@ -1,7 +1,9 @@
 """Runs a job store alone, and reports on it."""
 
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.subjects import StoreAlone
+from quorker_sim.cluster.stories.ending import tell_violation
 from quorker_sim.stories.ending import violation_in
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.store_alone.run import StoreRun
@@ -11,7 +13,8 @@ from quorker_sim.world.units import MS
 def report_of_store(case: Case[StoreAlone], trace: Trace) -> RunReport:
     """Run a job store alone through all its moves."""
     run = StoreRun(case, trace)
-    violation = violation_in(run.run, run.case, run.trace.story)
+    violation = violation_in(run.run)
+    tell_violation(run.trace.story, violation, run.case)
     return RunReport(
         case=run.case,
         digest=run.trace.digest(),

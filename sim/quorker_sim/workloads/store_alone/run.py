@@ -14,9 +14,12 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.job_counts import JobCounts
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import LEVEL, NORMAL, Entry
-from quorker_sim.cases.case import DRAW_MAX, Case
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.cluster.cases.subjects import StoreAlone
+from quorker_sim.cluster.stories.facts import CommittedEntry, facts_of
+from quorker_sim.cluster.stories.words import format_record, format_result
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.expiry import check_nothing_is_overdue, expire_all
 from quorker_sim.oracles.general.changes import WatchedStore
@@ -28,9 +31,7 @@ from quorker_sim.oracles.queries import Survey
 from quorker_sim.oracles.schedules import ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_applied
 from quorker_sim.stories.events import LOG, EventKind
-from quorker_sim.cluster.stories.facts import CommittedEntry
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.cluster.stories.words import format_record, format_result
 from quorker_sim.workloads.store_alone.caps import OF_RULES, lowered
 from quorker_sim.workloads.store_alone.commands import DrawnCommands
 from quorker_sim.workloads.store_alone.health import check_findings
@@ -83,7 +84,7 @@ class StoreRun:
         self._answered: set[tuple[int, int]] = set()
         if self.trace.story is not None:
             self.trace.story.now = lambda: self.traffic.lt * MS
-            self.trace.story.facts.begin_alone(knobs.level, keeps_history=not knobs.model)
+            facts_of(self.trace.story).begin_alone(knobs.level, keeps_history=not knobs.model)
         self._on_level()
 
     def _note(self, situation: str) -> None:
@@ -193,7 +194,7 @@ class StoreRun:
                 (LEVEL, bytes([item.level]) + item.founding) if isinstance(item, Raise) else (NORMAL, item)
             )
             index = self.store.applied_index + 1
-            story.facts.committed.append(
+            facts_of(story).committed.append(
                 CommittedEntry(story.now(), Entry(index=index, term=1, kind=kind, data=data))
             )
             story.add(LOG, EventKind.COMMIT, fill("gets {}", text.entry(index)), first=index, last=index)

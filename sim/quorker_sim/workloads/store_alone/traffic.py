@@ -20,7 +20,8 @@ from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import Case, Move
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.operations import Move
 from quorker_sim.cluster.cases.store_moves import COMMANDS, FEATURE_OF
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.model.reference_model import ReferenceModel

@@ -9,21 +9,14 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.timing import TIMINGS
-from quorker_sim.cases.case import (
-    DRAW_MAX,
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.lease_situations import FETCH_EVENTS
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
 from quorker_sim.cluster.generators.on_stack import CALM_NS
 from quorker_sim.world.randomness import MILLION, Stream

@@ -8,19 +8,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_sim.cases.case import (
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND

@@ -12,33 +12,23 @@ A fault at a random time seldom meets a busy holder. So each trial arranges one 
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_sim.cases.case import (
-    DRAW_MAX,
-    FASTEST_PPM,
-    Case,
-    ClockKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-    with_jobs,
-    with_ops,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import FASTEST_PPM, ClockKnobs
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.fault_table import MOMENTS, OF_CLIENTS
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import (
     BRIEF_HOLDS_MS,
     CALL_SECONDS,
-    MOMENTS,
     Held,
     Trouble,
     situation_of,
 )
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
+from quorker_sim.cluster.cases.variants import with_jobs, with_ops
 from quorker_sim.cluster.generators.on_stack import draw_fault
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND

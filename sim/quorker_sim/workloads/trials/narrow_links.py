@@ -9,18 +9,11 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_sim.cases.case import (
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.promised_times import NARROWEST
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.cluster.generators.on_stack import CALM_NS

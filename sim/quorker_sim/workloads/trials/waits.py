@@ -16,21 +16,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_sim.cases.case import (
-    Case,
-    ClockKnobs,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.devices import ClockKnobs, DiskKnobs, NetworkKnobs
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.promised_times import SETTLE_SECONDS, SILENT_SETTLE_SECONDS
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.cluster.generators.on_stack import CALM_NS
@@ -43,7 +35,7 @@ OF_ANY_CLUSTER: Final = (
     F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.CLIENT_CRASH, F.LINE_RESET, F.LINE_STALL, F.LINE_DROP, F.CRASH,
     F.SILENT_CRASH, F.STOP, F.PAUSE, F.DISK_STALL,
 )  # fmt: skip
-BETWEEN_MEMBERS: Final = (
+OTHER_KIND: Final = (
     F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.TRANSFER, F.CONNECTION_RESET, F.CONNECTION_DROP, F.POWER_CUT,
 )  # fmt: skip
 DEPOSING: Final = (F.CRASH, F.SILENT_CRASH, F.STOP, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE)
@@ -71,7 +63,7 @@ def trial(seed: int) -> Case:
     """Return a run whose clients have one address or three. A worker may be inside a member."""
     draw = Stream(seed, "kind of wait trial")
     members = draw.choice((1, 3, 3))
-    kinds = OF_ANY_CLUSTER + BETWEEN_MEMBERS if members > 1 else OF_ANY_CLUSTER
+    kinds = OF_ANY_CLUSTER + OTHER_KIND if members > 1 else OF_ANY_CLUSTER
     plan = _Plan(seed, members, workers=draw.choice((1, 1, 2)))
     if draw.below(2):
         plan.add_drawn_fault(0, kinds, draw.choice((Target.LEADER, Target.ANY)))

@@ -15,7 +15,7 @@ from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.records import job_formats, job_map
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cluster.cases.knobs import SizeKnobs
 from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.oracles.store_invariants import check_store
 from quorker_sim.workloads.store_alone.traffic import apply_item

@@ -13,21 +13,25 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.coverage import IN_BURSTS, NOTED, OF_WAITS, SITUATIONS
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import MachineDied, Trouble
 from quorker_sim.oracles.election_situations import Elections
 from quorker_sim.oracles.lease_times import LeaseGaps
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.workloads.wanted_situations import never_seen, wanted_of
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 RARE = {
     # Seen in campaigns of thousands of seeds; a test run is too short for them.
     "overlap with a frozen holder", "duplicate of RejoinRequest",

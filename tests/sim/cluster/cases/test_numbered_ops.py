@@ -7,16 +7,19 @@ from typing import Any
 import pytest
 
 from quorker_core.jobs.commands.catalogue import AcquireLock, EnqueueJobs, FetchJobs, SetQueuePaused
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
-from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.client_requests.enqueues import POISON
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.files.codec import from_table, to_table
+from quorker_sim.core_engine.network.message_keys import FILTERED, NAMES, kind_of
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.case_codec import from_table, to_table
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
-from quorker_sim.core_engine.network.message_keys import FILTERED, NAMES, kind_of
 from quorker_sim.world.units import MS
 
 

@@ -12,7 +12,7 @@ import pytest
 from quorker_sim.cluster.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 
-ROOT: Final = Path(__file__).parents[3]
+ROOT: Final = Path(__file__).parents[4]
 TABLE: Final = tomllib.loads((ROOT / "tests/oracles.toml").read_text())
 WITHOUT_A_BUG: Final = TABLE["without_a_planted_bug"]
 WITHOUT_A_BUG_MAX: Final = 3  # this number may only be lowered

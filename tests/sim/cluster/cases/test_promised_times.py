@@ -7,7 +7,7 @@ import pytest
 
 from quorker_sim.cluster.cases import promised_times
 
-PAGE = Path(__file__).parents[3] / "docs/reference/guarantees.md"
+PAGE = Path(__file__).parents[4] / "docs/reference/guarantees.md"
 WORDS = {1: "one second", 2: "two seconds"}
 SENTENCES = {
     "SEAL_SECONDS": ("D3", lambda time: f"within {WORDS[time]} after each write"),

@@ -6,7 +6,7 @@ from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_sim import run
-from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cluster.cases.knobs import SizeKnobs
 from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.runner.any_case import build
 from quorker_sim.stories.trace import Trace

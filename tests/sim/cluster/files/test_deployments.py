@@ -9,7 +9,7 @@ from quorker.cli import main
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.timing import SHUTDOWN_SECONDS, TIMINGS
-from quorker_sim.cases.case import FOREVER_NS, FaultKind, OpKind
+from quorker_sim.cases.faults import FOREVER_NS, FaultKind
 from quorker_sim.cluster.cases.deployments.faults import links_of, usual_delays
 from quorker_sim.cluster.cases.deployments.vocabulary import (
     CHANGES,
@@ -20,9 +20,10 @@ from quorker_sim.cluster.cases.deployments.vocabulary import (
     OPS,
     WORDS_FOR_KINDS,
 )
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.experiments.playground.page import PlaygroundPage
 from quorker_sim.cluster.files.real_processes import left_out, obstacles
+from quorker_sim.experiments.playground.page import PlaygroundPage
 from quorker_sim.scenario_files.scenario import dump, load, parse, shipped
 
 ZONES = {"zones": ["a", "b", "b"], "workers": 2}

@@ -9,10 +9,13 @@ import msgpack
 import pytest
 
 from quorker_core.jobs.levels import LEVELS, NEWEST
-from quorker_sim.cases.case import Case, JobsKnobs, at_level
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.scenario_files.case_codec import RAW, to_table
+from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.codec import to_table
+from quorker_sim.scenario_files.case_codec import RAW
 from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, load, parse, shipped
 from quorker_sim.stories.trace import Trace

@@ -8,12 +8,14 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import ordered
 from quorker_sim import run
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, RaftKnobs, SizeKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs, SizeKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.sizes import CONSTANTS, resized
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.generators.settings import SMALL
 from quorker_sim.runner.any_case import build
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.profiles import JOBS, expand
 from quorker_sim.world.units import MS

@@ -17,13 +17,17 @@ from quorker_core.raft.messages import (
     HardState,
     SnapshotMeta,
 )
-from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, RaftKnobs, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import RaftKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
-from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import seed_line
 from quorker_sim.stories.trace import Trace

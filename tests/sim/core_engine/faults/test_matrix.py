@@ -9,8 +9,10 @@ from itertools import combinations, permutations
 import pytest
 
 from quorker_sim import Oracle, Simulation
-from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.fault_table import KINDS, RULES, On
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnCore, SimulationOnStack
 from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine

@@ -11,8 +11,11 @@ import pytest
 
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import RequestVote, VoteResponse
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, Target, Trap
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.cluster.generators.faults import OF_CLIENTS, OF_HOSTS

@@ -17,13 +17,16 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft
-from quorker_sim.sans_io.links import Network
+from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.core_engine.network.wire import FLIPPED_EVERY, LIMITS, Wire, pieces, size_of
 from quorker_sim.runner.any_case import run_case
+from quorker_sim.sans_io.links import Network
 from quorker_sim.stories.trace import Trace
-from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.workloads.bare_raft.run import Cluster
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.units import MS

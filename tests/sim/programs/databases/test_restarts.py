@@ -18,7 +18,7 @@ import redis
 import sqlalchemy
 
 from quorker_sim import Postgres, Redis, Simulation, Workload
-from quorker_sim.cases.case import CustomStep
+from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.verdict.outages import is_of_outage
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import idle

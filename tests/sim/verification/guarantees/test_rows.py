@@ -6,7 +6,8 @@ from pkgutil import resolve_name
 
 import pytest
 
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import Schedule

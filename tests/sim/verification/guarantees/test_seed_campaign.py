@@ -14,7 +14,8 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.state import RaftState
 from quorker_jepsen_like.commands import COMMAND
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import judge, load
 from quorker_sim.search.processes import Died

@@ -13,12 +13,13 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.broken_guarantees import headline
-from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cluster.cases.coverage import NOTED
 from quorker_sim.cluster.cases.oracle_names import ORACLES
 from quorker_sim.cluster.cases.subjects import BareRaft
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.verification.guarantees.schedule import COSTS, Schedule
 from quorker_sim.verification.guarantees.seed_campaign import FailedSeed, Totals
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, first_source, source_named

@@ -12,16 +12,10 @@ from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import Upgrade
 from quorker_sim import NotTested, run
-from quorker_sim.cases.case import (
-    ACTIONS,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    MachineKnobs,
-    Op,
-    OpKind,
-)
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import ROUND
+from quorker_sim.cluster.cases.operations import ACTIONS, Op, OpKind
 from quorker_sim.cluster.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of

@@ -6,7 +6,9 @@ from functools import wraps
 import pytest
 
 from quorker.recurring import TimingOptions
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.an_app.answers import ANSWERS, Having, InAnyOrder, disagreement

@@ -18,9 +18,11 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.store import StoreRequests
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles.model.malformed_commands import EXTREME, MALFORMED
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.runner.any_case import run_case

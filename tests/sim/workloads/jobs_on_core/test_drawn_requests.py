@@ -9,10 +9,12 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.runner.any_case import build as build_cluster
 from quorker_sim.cluster.stories.facts import name_in
+from quorker_sim.runner.any_case import build as build_cluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.drawn_requests import DRAWN, ClientCommands, DrawnRequests
 from quorker_sim.workloads.store_alone.commands import DrawnCommands

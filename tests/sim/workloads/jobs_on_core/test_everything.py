@@ -8,11 +8,12 @@ from typing import Final
 
 import pytest
 
-from quorker_sim.cases.case import OF_MEMBERSHIP, FaultKind, OpKind
+from quorker_sim.cases.faults import FaultKind
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, OpKind
+from quorker_sim.cluster.files.limits import OF_BARE_MEMBERS
 from quorker_sim.cluster.generators.clients import OF_LEADERS
 from quorker_sim.oracles.general.steps import WOKEN
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.limits import OF_BARE_MEMBERS
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.workloads.profiles import EVERYTHING, expand

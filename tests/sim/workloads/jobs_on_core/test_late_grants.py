@@ -2,7 +2,10 @@
 
 import pytest
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.world.units import MS

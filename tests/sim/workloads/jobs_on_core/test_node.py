@@ -8,11 +8,15 @@ import pytest
 
 from quorker_core.member.member import Member
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs, Target, at_level
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 from quorker_sim.world.units import MS, SECOND

@@ -9,11 +9,14 @@ import pytest
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, RaftKnobs, Trap
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.generators.faults import OF_FIRST_STARTS
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.levels import Levels
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
@@ -155,7 +158,7 @@ def test_old_log_is_raised_although_a_member_crashes_while_it_writes_the_raise(n
 
 def test_search_aims_crashes_and_full_disks_at_the_raise() -> None:
     cases = [expand(seed, UPGRADES) for seed in range(200)]
-    aimed = [case for case in cases if any(trap.point is Point.RAISE_ISSUED for trap in case.subject.traps)]
+    aimed = [case for case in cases if any(trap.point is Point.RAISE_ISSUED for trap in case.traps)]
     assert len(aimed) >= 20
     assert sum(any(fault.kind is FaultKind.FILE_FULL for fault in case.plan) for case in aimed) >= 5
 

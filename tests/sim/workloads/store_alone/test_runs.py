@@ -14,7 +14,9 @@ from quorker_core.jobs.history import moving
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, Move, StoreKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import StoreKnobs
+from quorker_sim.cluster.cases.operations import Move
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of

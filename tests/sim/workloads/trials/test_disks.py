@@ -10,11 +10,11 @@ from quorker import App
 from quorker_core.errors import IdentityMismatch
 from quorker_core.jobs import maintenance
 from quorker_sim import Simulation, Workload, run
-from quorker_sim.cases.case import FaultKind, Target
-from quorker_sim.cluster.cases.coverage import NOTED
 from quorker_sim.cases.fault_rules import HARMFUL
+from quorker_sim.cases.faults import FaultKind, Target
+from quorker_sim.cluster.cases.coverage import NOTED
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stack_engine import stack
 from quorker_sim.verification.guarantees.schedule import Schedule
 from quorker_sim.verification.guarantees.table import GUARANTEES, selected

@@ -14,25 +14,19 @@ from quorker_core import session as sessions
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.session import ClientSession
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
-from quorker_sim.cases.case import (
-    Case,
-    DiskKnobs,
-    Fault,
-    FaultKind,
-    JobsKnobs,
-    NetworkKnobs,
-    Op,
-    OpKind,
-    Target,
-    with_jobs,
-)
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble, name_of, situation_of
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.oracle_names import LOSSES
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.generators.on_stack import AROUND_CLIENTS
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stack_engine.oracles.lease_bounds import LeaderDelays
 from quorker_sim.stack_engine.oracles.leftovers import OpenCalls
@@ -47,8 +41,8 @@ from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
 from quorker_transport.member import driver
 from quorker_transport.member.config import TIMINGS
-from tests.sim.deployment.test_runs import at
 from tests.sim.cluster.files.test_deployments import file
+from tests.sim.deployment.test_runs import at
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,9 @@ from dataclasses import replace
 import pytest
 
 from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
-from quorker_sim.cases.case import Fault, FaultKind, NetworkKnobs, by_time
+from quorker_sim.cases.case import by_time
+from quorker_sim.cases.devices import NetworkKnobs
+from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stack_engine import devices
 from quorker_sim.stack_engine.oracles import narrow_links

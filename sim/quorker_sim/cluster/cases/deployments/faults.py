@@ -3,10 +3,13 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
-from quorker_sim.cases.case import FOREVER_NS, HOUR_MS, Case, Fault, FaultKind, OpKind, Target
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.fault_words import FaultStart, format_length
+from quorker_sim.cases.faults import FOREVER_NS, Fault, FaultKind, Target
+from quorker_sim.cases.fields import HOUR_MS
 from quorker_sim.cluster.cases.deployments.task_calls import TaskCall
 from quorker_sim.cluster.cases.deployments.vocabulary import FAULTS, OF_TASKS, OF_WORKERS, STRIKES, WORDS
-from quorker_sim.cases.fault_words import FaultStart, format_length
+from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.world.phrases import format_duration, listed
 from quorker_sim.world.process_ids import ProcessId, member_id

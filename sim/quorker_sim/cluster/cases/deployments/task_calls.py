@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cluster.cases.deployments.values import Values, table_at
+from quorker_sim.world.violation import Misfit
 
 BUILT_IN_TASK: Final = "task"
 COUNTER: Final = "$n"
@@ -20,9 +21,8 @@ COLLECTED: Final = "collected"
 ENDS_BLOCK: Final = "ends block"
 
 
-class AppRefused(InvalidInput):
-    """Says that a file does not fit its App, or that the App would reach the real machine. It may
-    end a run that has begun, and is no violation."""
+class AppRefused(Misfit):
+    """Says that a file does not fit its App, or that the App would reach the real machine."""
 
 
 class TaskCall(NamedTuple):

@@ -5,9 +5,9 @@ from difflib import get_close_matches
 from typing import Final, NoReturn, cast
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import HOUR_NS
-from quorker_sim.cluster.cases.deployments.vocabulary import Key
+from quorker_sim.cases.fields import HOUR_NS
 from quorker_sim.cases.units import MILLISECONDS, BadValue, Table, duration_ns, duration_text, is_list
+from quorker_sim.cluster.cases.deployments.vocabulary import Key
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 

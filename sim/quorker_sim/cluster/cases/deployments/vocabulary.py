@@ -5,8 +5,9 @@ from typing import Final, NamedTuple
 
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.timing import CALL_SECONDS, LEASE_SECONDS, SHUTDOWN_SECONDS, TIMINGS
-from quorker_sim.cases.case import FaultKind, OpKind
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.cases.operations import OpKind
 
 F = FaultKind
 K = OpKind

@@ -15,9 +15,9 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
-from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cluster.cases.deployments.task_calls import COLLECTED, ENDS_BLOCK, TaskCall
 from quorker_sim.cluster.cases.deployments.values import advice
+from quorker_sim.cluster.cases.operations import Op, OpKind
 
 CHAIN_MAX: Final = 100  # The oracles follow a chain by recursion.
 

@@ -8,25 +8,18 @@ from itertools import combinations, cycle, islice
 from typing import Final
 
 from quorker_core.timing import LEASE_SECONDS, TIMINGS, Profile, election_range_ms
-from quorker_sim.cases.case import (
-    HOUR_MS,
-    NODES_MAX,
-    Case,
-    DeploymentKnobs,
-    DiskKnobs,
-    JobsKnobs,
-    NetworkKnobs,
-    RoundTrip,
-    TaskWork,
-    with_jobs,
-)
+from quorker_sim.cases.case import NODES_MAX, Case
+from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.fields import HOUR_MS
+from quorker_sim.cases.units import is_list
 from quorker_sim.cluster.cases.deployments.rules import rules_at_start
 from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
 from quorker_sim.cluster.cases.deployments.task_calls import app_in
 from quorker_sim.cluster.cases.deployments.values import Values, table_at
 from quorker_sim.cluster.cases.deployments.vocabulary import CLUSTER, Key
+from quorker_sim.cluster.cases.knobs import DeploymentKnobs, JobsKnobs, RoundTrip, TaskWork
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.cases.units import is_list
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.units import SECOND, US
 

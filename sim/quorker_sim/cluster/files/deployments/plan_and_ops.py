@@ -7,19 +7,11 @@ from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import (
-    FOREVER_NS,
-    HOUR_MS,
-    HOUR_NS,
-    NODES_MAX,
-    Case,
-    Fault,
-    FaultKind,
-    Op,
-    OpKind,
-    Target,
-    by_time,
-)
+from quorker_sim.cases.case import NODES_MAX, Case, by_time
+from quorker_sim.cases.fault_table import KINDS, YEAR_MS
+from quorker_sim.cases.faults import FOREVER_NS, Fault, FaultKind, Target
+from quorker_sim.cases.fields import HOUR_MS, HOUR_NS
+from quorker_sim.cases.units import Table, duration_text
 from quorker_sim.cluster.cases.deployments.faults import (
     ENDLESS_WAIT_MS,
     OF_DATA,
@@ -45,9 +37,8 @@ from quorker_sim.cluster.cases.deployments.vocabulary import (
     FaultWord,
     Key,
 )
-from quorker_sim.cases.fault_table import KINDS, YEAR_MS
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.cases.units import Table, duration_text
 from quorker_sim.cluster.files.deployments.chains_and_batches import connected
 from quorker_sim.cluster.files.deployments.cluster_table import FAST_DISK, ROUND_TRIP_MAX_NS, ClusterTable
 from quorker_sim.world.process_ids import ProcessId, member_id

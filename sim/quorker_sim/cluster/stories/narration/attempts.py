@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.raft.messages import InstallSnapshot
-from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent, Trait
-from quorker_sim.stories.explain import HEARTBEATS
 from quorker_sim.cluster.stories.narration.process_steps import step_of
 from quorker_sim.cluster.stories.narration.sentences import Sentence
+from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent, Trait
+from quorker_sim.stories.explain import HEARTBEATS
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import REPEATS_MAX
 from quorker_sim.world.phrases import format_instant
@@ -27,7 +27,7 @@ def is_news(event: StoryEvent) -> bool:
 
 def attempts(story: Story, lanes: set[str]) -> list[Sentence]:
     """Return the attempts since the last fault that concern these lanes, the most telling last."""
-    lanes = lanes | {story.facts.hosts.get(each, each) for each in lanes}
+    lanes = lanes | {story.facts.homes.get(each, each) for each in lanes}
     calm = max((each.number for each in story.events if each.lane == NEMESIS), default=1)
     alike = defaultdict[tuple[str, ...], list[StoryEvent]](list)
     for event in filter(is_news, story.events[calm:]):

@@ -13,14 +13,14 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorker_sim.cases.fault_rules import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
-from quorker_sim.stories.events import LOG, NEMESIS, EventKind, StoryEvent, Trait, is_process, things_in
-from quorker_sim.stories.explain import is_fault, violation_of
-from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.cluster.stories.narration.attempts import attempts, is_news
 from quorker_sim.cluster.stories.narration.origins import Origins
 from quorker_sim.cluster.stories.narration.process_steps import step_of, steps_of_clients
 from quorker_sim.cluster.stories.narration.sentences import Sentence
 from quorker_sim.cluster.stories.narration.store_steps import FailureNarration
+from quorker_sim.stories.events import LOG, NEMESIS, EventKind, StoryEvent, Trait, is_process, things_in
+from quorker_sim.stories.explain import is_fault, violation_of
+from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import OF_STORE, events_of_members, only
 from quorker_sim.world.process_ids import ProcessId
@@ -155,7 +155,7 @@ class Breach:
             for each in self._usual
             if is_fault(story[each]) and story[each].kind not in (K.PHASE, K.FAULT_END)
         ]
-        cast = cast | {story.facts.hosts.get(lane, lane) for lane in cast}
+        cast = cast | {story.facts.homes.get(lane, lane) for lane in cast}
 
         def touches(event: StoryEvent) -> bool:
             lanes = [*filter(is_process, [event.lane]), *event.values(Tag.LANE)]
@@ -177,7 +177,7 @@ class Breach:
         lanes = {*clients, *filter(is_process, [end.lane])} or named
         if not lanes:
             return [each for each in self._steps if not each.is_minor and not since_ns]
-        lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
+        lanes |= {story.facts.homes.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
         events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
         is_of_member = end.process.is_member or end.lane == NEMESIS
         operations = [] if is_of_member else [each for each in events if _is_of_program(each, since_ns)]

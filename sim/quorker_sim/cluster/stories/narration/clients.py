@@ -12,13 +12,14 @@ from operator import itemgetter
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.holders import Answered, Changes, Ledger
+from quorker_sim.cluster.stories.narration.jobs import JobBoard, Say
 from quorker_sim.stories.calls import made
 from quorker_sim.stories.events import StoryEvent
-from quorker_sim.cluster.stories.holders import Answered, Changes, Ledger
 from quorker_sim.stories.names import process_lane
-from quorker_sim.cluster.stories.narration.jobs import JobBoard, Say
 from quorker_sim.stories.story import Story
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import Tag, Text, client, fill, lane, tagged
 
@@ -42,7 +43,7 @@ class ClientNews:
         self.first_members: dict[str, str] = {}
         self.stale_ns: list[int] = []  # the age of each stale read
         self._story = story
-        self._lanes = story.facts.hosts
+        self._lanes = story.facts.homes
         self._ledger = ledger
         self._board = board
         self._say = say
@@ -78,7 +79,7 @@ class ClientNews:
         """In a deployment, a move matters only to an open call of the client, or to its leases."""
         calls = (call for call in made(self._story.calls) if call.lane == sent.lane)
         has_call = any(call.called_ns <= sent.at_ns <= (call.returned_ns or sent.at_ns) for call in calls)
-        if has_call or not self._story.facts.is_deployment:
+        if has_call or not facts_of(self._story).is_deployment:
             self._say_first_few("move", text)
             return
         held = (lease for lease in self._ledger.leases.values() if lease.to_ns is None)

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
+from quorker_sim.cases.report import Lesson, RunReport
 from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
-from quorker_sim.cases.case import Lesson, RunReport
 from quorker_sim.cluster.cases.oracle_names import LOSSES, ORACLES
-from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.cluster.stories.narration.sentences import Narration, Sentence
+from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.text import fill

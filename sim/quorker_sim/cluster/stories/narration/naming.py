@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, entry, fill, rewritten, values_in
 
@@ -71,3 +72,8 @@ def _is_member(piece: str) -> bool:
 def _are_listed(pieces: Sequence[str]) -> bool:
     """Return whether these are two members with a separator between them."""
     return len(pieces) == 3 and _is_member(pieces[0]) and pieces[1] in _SEPARATORS and _is_member(pieces[2])
+
+
+def caller_in(case: Case) -> str:
+    """Name whoever makes a call. In a deployment, "the client" is the process that is no worker."""
+    return "the caller" if isinstance(case.subject, Deployment) else "the client"

@@ -7,10 +7,10 @@ its beginning, and many bugs lie in what a process has kept from an earlier term
 from collections.abc import Sequence
 from typing import Final
 
-from quorker_sim.stories.events import EventKind, StoryEvent, Trait
-from quorker_sim.stories.explain import violation_of
 from quorker_sim.cluster.stories.holders import Lease, Ledger
 from quorker_sim.cluster.stories.narration.sentences import Sentence
+from quorker_sim.stories.events import EventKind, StoryEvent, Trait
+from quorker_sim.stories.explain import violation_of
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import format_instant, listed
 from quorker_sim.world.text import Text, fill, lane
@@ -94,7 +94,7 @@ class Origins:
 
     def shared_fates(self, cast: set[str], since_ns: int) -> list[Sentence]:
         """Tell when the workers among these lanes have died or frozen with their members."""
-        guests = {host: each for each, host in self._story.facts.hosts.items() if each in cast - {host}}
+        guests = {host: each for each, host in self._story.facts.homes.items() if each in cast - {host}}
         found: list[Sentence] = []
         for event in self._events:
             if event.kind in (K.CRASH, K.PAUSE) and event.lane in guests and event.at_ns >= since_ns:

@@ -9,15 +9,17 @@ from typing import Final
 
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import LockGrant
-from quorker_sim.stories.calls import FAILED, UNKNOWN, CallRecord
-from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait, is_process
-from quorker_sim.stories.foreign_text import recognized
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.narration.naming import as_in_sentence
 from quorker_sim.cluster.stories.narration.sentences import Sentence
 from quorker_sim.cluster.stories.narration.store_steps import FailureNarration
+from quorker_sim.cluster.stories.words import Refused, Submitted
+from quorker_sim.stories.calls import FAILED, UNKNOWN, CallRecord
+from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait, is_process
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import only
-from quorker_sim.cluster.stories.words import Refused, Replied, Submitted
+from quorker_sim.stories.words import Replied
 from quorker_sim.world.text import Tag, Text, clipped, entry, fill, lane, tagged, token, values_in
 from quorker_sim.world.violation import Reference, call_of, subjects_of
 
@@ -92,7 +94,7 @@ def _format_message(event: StoryEvent) -> str:
 
 def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
     """Yield what clients do and hear about jobs, leases and calls. A store alone has none."""
-    if not (story.facts.log_changes and story.facts.stores):
+    if not (facts_of(story).log_changes and facts_of(story).stores):
         return
     told = {each.event for each in narration.sentences if each.about}
     leases = narration.ledger.leases
@@ -178,4 +180,4 @@ def _failure_of(records: Sequence[CallRecord], sent_ns: int) -> CallRecord | Non
 
 def _client_in(story: Story, process: str) -> str:
     """Return the client that lives in a process, which may be that of a member."""
-    return next((client for client, host in story.facts.hosts.items() if host == process), process)
+    return next((client for client, host in story.facts.homes.items() if host == process), process)

@@ -8,13 +8,12 @@ from itertools import takewhile
 from typing import Final, NamedTuple, Unpack
 
 from quorker_core.raft.messages import VoteResponse
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
-from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cluster.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.cluster.stories.accounts import Accounts
-from quorker_sim.stories.events import EventKind, StoryEvent, Trait
-from quorker_sim.stories.explain import PROBE
-from quorker_sim.stories.foreign_text import recognized
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import Ledger
 from quorker_sim.cluster.stories.narration.clients import ClientNews
 from quorker_sim.cluster.stories.narration.jobs import JobBoard, SentenceFields
@@ -25,6 +24,9 @@ from quorker_sim.cluster.stories.narration.naming import (
     format_entry_range,
     with_process_names,
 )
+from quorker_sim.stories.events import EventKind, StoryEvent, Trait
+from quorker_sim.stories.explain import PROBE
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.spans import concerns_members
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, listed
@@ -85,10 +87,12 @@ class Narration:
     def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
-        story.facts.hosts = {client_id(number): host for number, host in enumerate(case.hosts_of_clients, 1)}
-        self.facts = story.facts
-        self.ledger = Ledger(story.facts)
-        self.board = JobBoard(story.facts, self.ledger, self._say)
+        facts_of(story).homes = {
+            client_id(number): host for number, host in enumerate(case.hosts_of_clients, 1)
+        }
+        self.facts = facts_of(story)
+        self.ledger = Ledger(facts_of(story))
+        self.board = JobBoard(facts_of(story), self.ledger, self._say)
         counters = {op.counter for op in case.subject.ops if op.counter}
         self.clients = ClientNews(story, counters, self.ledger, self.board, self._say)
         self.has_jobs = case.subject.clients > 0
@@ -162,7 +166,7 @@ class Narration:
                 self._on_commit(event)
             elif self._is_news(event):
                 self._follow_event(event)
-        self._follow_log(len(self._story.facts.committed) - self.ledger.position)
+        self._follow_log(len(facts_of(self._story).committed) - self.ledger.position)
         self.board.add_orders()
         gone_ns = self._story.now() - self._case.network.median_ns
         self.in_flight = {
@@ -196,7 +200,7 @@ class Narration:
         self.clients.follow(changes)
 
     def _on_commit(self, event: StoryEvent) -> None:
-        committed = self._story.facts.committed
+        committed = facts_of(self._story).committed
         index = event.number_in("last")
         untold = map(committed.__getitem__, range(self.ledger.position, len(committed)))
         due = takewhile(lambda each: each.entry.index <= index and each.at_ns <= event.at_ns, untold)
@@ -341,7 +345,7 @@ class Narration:
 
     def _on_let_go(self, event: StoryEvent) -> None:
         """Add a sentence if a worker lets go of a job or a lock whose lease may be over."""
-        facts = self._story.facts
+        facts = facts_of(self._story)
         lease = self.ledger.leases.get(event.number_in("token"))
         if lease is not None and lease.token in facts.process_ends:
             self.board.tell(lease, PROCESS_ENDS[facts.process_ends[lease.token]], "warn")

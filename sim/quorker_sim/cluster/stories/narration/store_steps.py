@@ -9,14 +9,15 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.raft.messages import Entry
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.cases.case import Case
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.holders import Answered, Changes, Ending, commands_in
+from quorker_sim.cluster.stories.narration.sentences import Narration, Sentence
+from quorker_sim.cluster.stories.words import NO_OPTIONS, format_fields, format_record, keys_in
 from quorker_sim.stories.events import EventKind, StoryEvent, things_in
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.cluster.stories.holders import Answered, Changes, Ending, commands_in
 from quorker_sim.stories.names import process_lane
-from quorker_sim.cluster.stories.narration.sentences import Narration, Sentence
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import only
-from quorker_sim.cluster.stories.words import NO_OPTIONS, format_fields, format_record, keys_in
 from quorker_sim.world.phrases import format_duration, format_instant, listed
 from quorker_sim.world.text import Tag, Text, client, clipped, fill, lane, tagged, tagged_parts, token
 from quorker_sim.world.units import MS
@@ -105,7 +106,7 @@ class FailureNarration(Narration):
 
     def _follow_entry(self) -> None:
         first = len(self.sentences)
-        entry = self._story.facts.committed[self.ledger.position].entry
+        entry = facts_of(self._story).committed[self.ledger.position].entry
         try:
             changes = self.ledger.apply_next()
             self._on_unanswered(entry, of_clients=False)
@@ -121,7 +122,7 @@ class FailureNarration(Narration):
 
     def _on_unanswered(self, entry: Entry, *, of_clients: bool) -> None:
         """Tell the members' own commands, which have no answer, and on request those of clients."""
-        if not self._story.facts.stores:
+        if not facts_of(self._story).stores:
             return
         for session, seq, command in commands_in(entry):
             if of_clients or not (session or seq):
@@ -129,7 +130,7 @@ class FailureNarration(Narration):
 
     def _on_postponed(self, entry: Entry) -> None:
         """Tell the commands that get their answer later, because they wait for the history."""
-        if not self._story.facts.stores:
+        if not facts_of(self._story).stores:
             return
         for session, seq, command in commands_in(entry):
             if session and call_of(session, seq) not in self.calls:
@@ -265,7 +266,7 @@ class FailureNarration(Narration):
         """Tell the end of a lease in true time, from which the clocks of a run differ a little."""
         left_ns = (end_lt - self.ledger.store.lt) * MS
         end = format_instant(self._at_ns + left_ns)
-        if checked_ns := self._story.facts.deadlines.get((lease, self.ledger.store.applied_index)):
+        if checked_ns := facts_of(self._story).deadlines.get((lease, self.ledger.store.applied_index)):
             stop = fill("by {}", format_instant(checked_ns))
         else:
             stop = fill("within {} on the holder's clock", format_duration(int(left_ns * LEASE_SHARE)))

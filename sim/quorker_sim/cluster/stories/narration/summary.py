@@ -18,19 +18,15 @@ from string import ascii_lowercase
 from typing import Final, NamedTuple
 
 from quorker_core.timing import TIMINGS
-from quorker_sim.cluster.cases.broken_guarantees import breach_label, breach_words
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_words import network_troubles
+from quorker_sim.cases.report import RunReport, breach_words
+from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
 from quorker_sim.cluster.cases.oracle_names import OF_RAFT, ORACLES
 from quorker_sim.cluster.cases.sizes import resized
-from quorker_sim.scenario_files.doubtful_cases import idle_guarantees
-from quorker_sim.scenario_files.scenario import Scenario, unreached
-from quorker_sim.scenario_files.untested import misses, mistakes_in
-from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
-from quorker_sim.stories.events import EventKind, StoryEvent
-from quorker_sim.stories.explain import OUTLINE_MAX, PROBE, outlined
-from quorker_sim.stories.foreign_text import clause_of
+from quorker_sim.cluster.files.doubtful_cases import idle_guarantees
+from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.job_summary import (
     job_summary,
     latencies,
@@ -38,13 +34,18 @@ from quorker_sim.cluster.stories.job_summary import (
     unknown_calls,
     worst_job,
 )
-from quorker_sim.cluster.stories.log_table import logs_at
 from quorker_sim.cluster.stories.narration.breach import Breach
 from quorker_sim.cluster.stories.narration.following import followed
 from quorker_sim.cluster.stories.narration.lessons import lesson_lines, lesson_sentences
 from quorker_sim.cluster.stories.narration.naming import capitalized
 from quorker_sim.cluster.stories.narration.sentences import Narration, Sentence
 from quorker_sim.cluster.stories.narration.store_steps import FailureNarration
+from quorker_sim.scenario_files.scenario import Scenario, unreached
+from quorker_sim.scenario_files.untested import misses, mistakes_in
+from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
+from quorker_sim.stories.events import EventKind, StoryEvent
+from quorker_sim.stories.explain import OUTLINE_MAX, PROBE, outlined
+from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import LONG_RUN_NS, counted, format_duration, format_instant, left_out, listed
@@ -87,11 +88,11 @@ def narrate(case: Case, story: Story, report: RunReport) -> Narration | None:
     if case.subject.has_users_code or not (case.subject.has_cluster or report.violation):
         return None
     if isinstance(report.violation, Hang):  # The ledger's store could hang too.
-        story.facts.stores.clear()
+        facts_of(story).stores.clear()
     kind = FailureNarration if report.violation and not case.subject.keep_going else Narration
     narration = kind(case, story)
     narration.board.is_finished = True
-    story.facts.sizes = case.subject.sizes
+    facts_of(story).sizes = case.subject.sizes
     has_breach = (report.violation and case.subject.keep_going) or report.lessons
     errors = [Exception] if has_breach else []  # A store with a bug may raise.
     with resized(case.subject.sizes), suppress(*errors):
@@ -155,7 +156,7 @@ def tell(scenario: Scenario, run: Narrated, remedy: str = "", *, full: bool = Fa
         return Told(
             report,
             story.breach,
-            [_what_ran(case, narration), *story.facts.about_app, *_network(case), *lines],
+            [_what_ran(case, narration), *facts_of(story).about_app, *_network(case), *lines],
         )
     return Told(report, "", _lines(scenario, story, report, narration, remedy, full=full))
 
@@ -184,7 +185,7 @@ def _lines(
     *,
     full: bool,
 ) -> list[str]:
-    what_ran = [_what_ran(report.case, narration), *story.facts.about_app] if narration else []
+    what_ran = [_what_ran(report.case, narration), *facts_of(story).about_app] if narration else []
     if full or narration is None:
         lines = full_outline(story) if full else outline(story, remedy)
         return [*what_ran, *lines, *experience(story.calls), *_guarantees(scenario, report, story, narration)]
@@ -246,7 +247,7 @@ def _network(case: Case) -> Iterator[str]:
 def _connections(story: Story, narration: Narration) -> Iterator[Sentence]:
     """Tell which member each remote client uses first."""
     firsts = narration.clients.first_members
-    hosts = story.facts.hosts.values()
+    hosts = story.facts.homes.values()
     if pairs := [fill("{} uses {}", lane(each), lane(firsts[each])) for each in hosts if each in firsts]:
         yield Sentence(0, fill("At first, {}.", listed(pairs)), "")
 
@@ -410,7 +411,7 @@ def _panels(story: Story) -> dict[int, dict[int, list[int]]]:
     """Return the logs at each crash and at the end of the faults, by time, if they are few and
     short."""
     moments = [each.at_ns for each in outlined(story) if each.kind in (EventKind.CRASH, EventKind.PHASE)]
-    panels = {at_ns: logs_at(story.facts, at_ns) for at_ns in moments[: PANELS_MAX + 1]}
+    panels = {at_ns: facts_of(story).logs_at(at_ns) for at_ns in moments[: PANELS_MAX + 1]}
     lengths = [len(terms) for logs in panels.values() for terms in logs.values()]
     return panels if 1 < len(panels) <= PANELS_MAX and 1 < max(lengths, default=0) <= SHORT_LOG else {}
 

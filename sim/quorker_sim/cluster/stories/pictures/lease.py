@@ -8,12 +8,13 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.fault_words import FaultStart
-from quorker_sim.cluster.stories.holders import Lease, Ledger, Report
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.holders import Lease, Ledger, Report, ledger_of
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, spans_of, struck_by
 from quorker_sim.stories.story import Story
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, rewritten
@@ -67,7 +68,7 @@ def _interest(leases: Sequence[Lease]) -> tuple[bool, ...]:
 
 def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) -> None:
     """Draw one row for each lease of the job or lock."""
-    ledger = story.ledger or Ledger(story.facts).apply_all()
+    ledger = ledger_of(story) or Ledger(facts_of(story)).apply_all()
     every = _leases_of(story, ledger, wanted)
     spans = spans_of(story)
     last_ns = story.events[-1].at_ns
@@ -95,8 +96,8 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
     tokens = _short_tokens([str(story.names.token(lease.token)) for lease in leases])
     for number, (lease, token) in enumerate(zip(leases, tokens, strict=True)):
         row = top + number
-        lane = f"c{ledger.worker(lease.session)}" if story.ledger else ledger.holder(lease.session)
-        worker = str(ProcessId(lane).number) if story.ledger else lane
+        lane = f"c{ledger.worker(lease.session)}" if ledger_of(story) else ledger.holder(lease.session)
+        worker = str(ProcessId(lane).number) if ledger_of(story) else lane
         c.write_left(axes, row + 0.4, f"worker {c.printable(worker, 24)}", weight="bold")
         c.write_left(axes, row + 0.6, f"token {token}", color=c.GREY)
         _draw_bar(axes, lease, row + 0.38, last_ns, char_ms, is_last=lease is leases[-1])
@@ -104,7 +105,7 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
         if lease.token in work:
             texts = ["uses the lock", "uses"] if lease.kind == "lock" else ["runs the job", "runs"]
             _draw_span(axes, work[lease.token], row + 0.62, window, char_ms, texts=texts, color=c.BLUE)
-        for span in _troubles(story, spans, story.facts.hosts.get(lane, lane)):
+        for span in _troubles(story, spans, story.facts.homes.get(lane, lane)):
             texts = [f"the worker is {span.kind}", span.kind]
             _draw_span(axes, span, row + (0.82 if work else 0.66), window, char_ms, texts=texts, color=c.RED)
 

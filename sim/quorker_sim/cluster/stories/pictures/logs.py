@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cluster.stories.facts import IN_SNAPSHOT
+from quorker_sim.cluster.stories.facts import facts_of
+from quorker_sim.cluster.stories.log_table import IN_SNAPSHOT
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
@@ -32,7 +33,7 @@ def draw_logs(
     figure: c.Drawing, story: Story, title: str, instants: Sequence[int], first: int | None
 ) -> None:
     """Draw the logs at each instant, from the entry `first` on."""
-    if not story.facts.log_changes:
+    if not facts_of(story).log_changes:
         raise InvalidInput("this run has no Raft logs to draw: only members of quorker have one")
     if len(instants) > INSTANTS_MAX:
         raise InvalidInput(
@@ -69,7 +70,7 @@ def _telling_instants(story: Story, spans: Sequence[StorySpan]) -> list[int]:
     """Return the instants just before the first fault, just before the first truncations or else
     the end of that fault, and at the end. Leave out those before anything was written."""
     fault = next(c.faults_among(story, spans), None)
-    changes = story.facts.log_changes
+    changes = facts_of(story).log_changes
     lengths: dict[int, int] = {}
     cuts: dict[tuple[int, ...], int] = {}  # Members that drop their entries for the same ones count once.
     for change in changes:
@@ -91,7 +92,7 @@ def _log_at(story: Story, spans: Sequence[StorySpan], lane: str, at_ns: int) -> 
         if span.kind == "life" or span.to_ns > span.from_ns
     ]
     state = f"{begun[-1].text}, term {begun[-1].term}" if begun and begun[-1].kind == "life" else "down"
-    return _Log(c.process_name(story, lane), state, *story.facts.log_at(ProcessId(lane).number, at_ns))
+    return _Log(c.process_name(story, lane), state, *facts_of(story).log_at(ProcessId(lane).number, at_ns))
 
 
 def _first_shown(logs: Sequence[_Log], longest: int) -> int:

@@ -8,8 +8,8 @@ from typing import Final
 from quorker_core.disk import wal
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.errors import InvalidInput
+from quorker_sim.cluster.stories.facts import TornWrite, facts_of
 from quorker_sim.stories.events import EventKind
-from quorker_sim.cluster.stories.facts import TornWrite
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.story import Story
 
@@ -55,7 +55,7 @@ def draw_torn_write(figure: c.Drawing, story: Story, title: str, number: int) ->
 
 
 def _chosen(story: Story, number: int) -> TornWrite:
-    found = story.facts.torn_writes
+    found = facts_of(story).torn_writes
     if not found:
         raise InvalidInput(
             "this run has no torn write to draw. With [cluster], give a power-cut `torn = true`. A test case "
@@ -91,7 +91,7 @@ def _recovery(story: Story, torn: TornWrite) -> tuple[int | None, str]:
         if start.details.get("term")
         else next((each for each in later if each.kind is EventKind.ROLE), start)
     )
-    last_index = len(story.facts.log_at(torn.member, opened.at_ns)[0])
+    last_index = len(facts_of(story).log_at(torn.member, opened.at_ns)[0])
     return (
         last_index,
         f"Member {torn.member} starts at {c.ms_text(start.at_ns)}, with a log that ends at entry {last_index}.",

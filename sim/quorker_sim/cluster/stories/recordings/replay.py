@@ -23,7 +23,7 @@ from quorker_core.wire.recording import (
     from_primitive,
     state_fingerprint,
 )
-from quorker_sim.cluster.stories.words import shortened
+from quorker_sim.stories.words import shortened
 
 K = InputKind
 

@@ -25,7 +25,7 @@ from itertools import starmap
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import FaultKind, Step
+from quorker_sim.cases.faults import FaultKind, Step
 from quorker_sim.programs.databases.postgres import catalog, timeout_settings, wire
 from quorker_sim.programs.databases.postgres.backend import Backend, QueryFailed, connect, explained
 from quorker_sim.programs.databases.postgres.catalog import Readings

@@ -13,9 +13,14 @@ from quorker_core.jobs.commands.outcome import done
 from quorker_core.jobs.locks import handlers as locks
 from quorker_core.raft.core import Raft
 from quorker_sim import run
+from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.broken_guarantees import breach_label
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
+from quorker_sim.cluster.stories.narration.breach import FAULTS_TOLD, LINES_MAX, has_struck
+from quorker_sim.cluster.stories.narration.process_steps import UNAPPLIED
+from quorker_sim.cluster.stories.narration.sentences import Narration
+from quorker_sim.cluster.stories.narration.summary import failure_lines
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.narrated import narrated
 from quorker_sim.search.shrink import shrink
@@ -23,10 +28,6 @@ from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.events import Trait
 from quorker_sim.stories.foreign_text import JOB, recognized
-from quorker_sim.cluster.stories.narration.breach import FAULTS_TOLD, LINES_MAX, has_struck
-from quorker_sim.cluster.stories.narration.process_steps import UNAPPLIED
-from quorker_sim.cluster.stories.narration.sentences import Narration
-from quorker_sim.cluster.stories.narration.summary import failure_lines
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.cases import diverging, store_alone
 from quorker_sim.verification.mutants.catalogue import MUTANTS, _cost
@@ -132,7 +133,7 @@ def names_of(violation, story):
 
 def with_few_faults(case):
     """Shrink a case only until a story must have all of its faults, which saves most runs."""
-    counts = [len(case.plan) + len(case.subject.traps)]
+    counts = [len(case.plan) + len(case.traps)]
     if counts[0] <= FAULTS_TOLD:
         return case
     return shrink(

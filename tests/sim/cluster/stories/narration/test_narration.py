@@ -9,12 +9,13 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import job_map
 from quorker_sim import run
+from quorker_sim.cluster.stories.holders import ledger_of
+from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.commands import replay
 from quorker_sim.runner import any_case
 from quorker_sim.runner.narrated import narrated
 from quorker_sim.stack_engine.oracles.log import CommittedLog
 from quorker_sim.stories.diagram import content_of
-from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
@@ -202,7 +203,7 @@ def test_command_that_applies_twice_makes_two_jobs_with_two_names():
 def test_own_session_of_a_real_member_is_not_told_as_that_of_a_worker():
     plan = '[{ kind = "isolate", node = 1, at = "2s", for = "7s" }]'
     finished = ran(f"jobs = {{ clients = 1, colocated = 0 }}\nplan = {plan}", real=True)
-    assert [*map(finished.story.ledger.holder, finished.story.ledger.expired)] == ["node-1"]
+    assert [*map(ledger_of(finished.story).holder, ledger_of(finished.story).expired)] == ["node-1"]
     assert "session" not in finished.tell()
 
 
@@ -229,8 +230,10 @@ def test_ledger_follows_real_members_through_their_history_and_a_restore():
     case, story = expand(4, PROFILES["history"]).changed(restores=True), Story()
     with patch.object(CommittedLog, "tell", autospec=True, side_effect=CommittedLog.tell) as tell:
         narrated(case, story)
-    assert story.ledger.store.chain == tell.call_args.args[0].store.chain
-    assert {each.details["token"] for each in story.events if each.kind == "hold"} <= {*story.ledger.leases}
+    assert ledger_of(story).store.chain == tell.call_args.args[0].store.chain
+    assert {each.details["token"] for each in story.events if each.kind == "hold"} <= {
+        *ledger_of(story).leases
+    }
 
 
 def test_calls_of_one_kind_are_drawn_alone():

@@ -66,7 +66,7 @@ class Linearizable(Oracle):
         calls = [
             call for call in self.cluster.history if call.ok or (call.unknown and call.verb not in READS)
         ]
-        journal = self.cluster.journal
+        journal = self.cluster.journal if isinstance(self.cluster.journal, Journal) else None
         if journal is not None:
             first = journal.first if self._model is None else first_state(self._model, journal.first[1])
             deployed = journal.deployed if self._model is None else [self._model]

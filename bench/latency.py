@@ -28,7 +28,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine import devices
-from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
+from quorker_sim.stack_engine.devices import SECRET, Computer, Process, StackWorld
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
@@ -69,9 +69,9 @@ class TimedProcess(Process):
 
     def _before_file_call(self, operation: str, path: str) -> None:
         if operation == "fdatasync" and not self._is_in_thread and not self.is_dead:
-            self.blocked_until = self.site.seconds() + self.latency(self.site.case.disk)
+            self.blocked_until = self.world.seconds() + self.latency(self.world.case.disk)
             self.freeze()
-            Context().run(self.site.nursery.start_soon, self._resume_at, self.blocked_until)
+            Context().run(self.world.nursery.start_soon, self._resume_at, self.blocked_until)
 
     async def _resume_at(self, at: float) -> None:
         await trio.sleep_until(at)
@@ -94,23 +94,23 @@ def run[T](
     network = NetworkKnobs("normal" if jitter else "constant", round(round_trip_ms / 2 * MS))
     disk = DiskKnobs("constant", round(fsync_ms * MS))
     case = Case(JobsOnStack(), network=network, disk=disk, events_max=10**9)
-    site, results = Site(case, Trace(), JumpingClock()), list[T]()
-    site.seconds = lambda: max(site.clock.current_time(), getattr(this_machine().devices, "blocked_until", 0))
+    world, results = StackWorld(case, Trace(), JumpingClock()), list[T]()
+    world.seconds = lambda: max(world.clock.current_time(), getattr(this_machine().devices, "blocked_until", 0))
 
     async def main() -> None:
-        async with trio.open_nursery() as site.nursery:
-            with ExitStack() as stack, running_on(Process(site, Computer(client_id(1))).machine):
+        async with trio.open_nursery() as world.nursery:
+            with ExitStack() as stack, running_on(Process(world, Computer(client_id(1))).machine):
                 for node in MEMBERS:
-                    process = TimedProcess(site, Computer(member_id(node)))
+                    process = TimedProcess(world, Computer(member_id(node)))
                     process.spawn(partial(_member, node, process))
                     stack.callback(process.kill)
                 await trio.sleep(ELECTION_SECONDS)
                 results.append(await measure())
 
-    with site.scratch_directory(), patch.multiple(devices, PARTIAL_WRITES=0, LATE_DISK_CALLS=1):
-        run_loop(site, main)
-    if site.violation is not None:
-        raise site.violation
+    with world.scratch_directory(), patch.multiple(devices, PARTIAL_WRITES=0, LATE_DISK_CALLS=1):
+        run_loop(world, main)
+    if world.violation is not None:
+        raise world.violation
     return results[0]
 
 

@@ -52,9 +52,9 @@ def generated(count, first=0):
 @contextmanager
 def with_troubles(**changes):
     """Give deployments some troubles of the search, and turn the oracle off that would notice."""
-    usual = DeploymentRun.troubles_of
+    usual = DeploymentRun.settings_of
     with (
-        patch.object(DeploymentRun, "troubles_of", lambda *given: replace(usual(*given), **changes)),
+        patch.object(DeploymentRun, "settings_of", lambda *given: replace(usual(*given), **changes)),
         patch.object(UnplannedEvents, "check", lambda *_: None),
     ):
         yield lambda case: case

@@ -53,7 +53,7 @@ def test_functions_of_the_three_drivers_exist():
         "Driver": "transport/quorker_transport/member/driver.py",
         "LogWriter": "transport/quorker_transport/member/log_writer.py",
         "Replica": "core/quorker_core/member/replica.py",
-        "MemberHost": "sim/quorker_sim/core_engine/members/host.py",
+        "SimMember": "sim/quorker_sim/core_engine/members/driver.py",
         "SimNode": "sim/quorker_sim/workloads/bare_raft/node.py",
     }
     table = re.search(r"^\| What a driver does.*?\n\n", GUIDE, re.MULTILINE | re.DOTALL)[0]

@@ -32,7 +32,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.cluster.cases.variants import at_level
-from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.driver import SimMember
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.steady import Steadiness
 from quorker_sim.core_engine.with_clients import ClientCluster
@@ -164,7 +164,7 @@ MISTAKES = {
     "slow-disk-is-not-stuck": [instead("quorker_sim.disks.record_disk", "WRITE_MAX_NS", 3_600_000 * MS)],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
-        before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
+        before(SimMember, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
     ],
     "fault-of-a-member-that-has-not-started": [edited(Stack, "kill", "name in self.processes", "True")],
     "late-opening": [

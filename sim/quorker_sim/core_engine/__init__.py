@@ -6,7 +6,7 @@ them, and `phases` leads through a run.
 A *stand-in* is a simplified module that replaces I/O code. Each item names modules of
 `quorker_sim`, and then the modules of `quorker_transport` that they replace:
 
-* `core_engine/members/host.py` for `member/driver.py`: performs a member's effects in order.
+* `core_engine/members/driver.py` for `member/driver.py`: performs a member's effects in order.
 * `workloads/bare_raft/node.py` for `member/node.py`: a member without a job store.
 * `core_engine/members/member_node.py` for `member/node.py`, `member/request_handler.py` and
   `directory/snapshot*.py`: a member with its store, and its clients.

@@ -20,7 +20,7 @@ from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.cluster.cases.subjects import OnCore
 from quorker_sim.cluster.cases.variants import obstacle
 from quorker_sim.core_engine.faults.nemesis import MemberNemesis
-from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.driver import SimMember
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.steady import Steadiness
 from quorker_sim.disks.file_disk import FileDisk
@@ -43,7 +43,7 @@ OF_CONNECTIONS: Final = (FaultKind.CONNECTION_RESET, FaultKind.UPGRADE, FaultKin
 HEALTHY_DISK: Final = DiskKnobs(latency="uniform", median_ns=100 * US)
 
 
-class Phases[HostT: MemberHost](NodesRun[SimWorld, HostT]):
+class Phases[MemberT: SimMember](NodesRun[SimWorld, MemberT]):
     """Builds the nodes of one case and drives them through the phases of a run. Call `run` only
     once."""
 
@@ -66,7 +66,7 @@ class Phases[HostT: MemberHost](NodesRun[SimWorld, HostT]):
         """Create the objects that all nodes share, before the nodes are built."""
 
     @abstractmethod
-    def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> HostT: ...
+    def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> MemberT: ...
 
     def strikes(self) -> Mapping[FaultKind, Strike]:
         """Return the functions that inject faults into targets other than members, by kind of
@@ -137,7 +137,7 @@ class Phases[HostT: MemberHost](NodesRun[SimWorld, HostT]):
         first = SnapshotMeta(FIRST, 1, self._first)
         return DurableLog(HardState(1, 0, FIRST), first, self.empty_state)
 
-    def _build(self, node_id: NodeId, durable: DurableLog) -> HostT:
+    def _build(self, node_id: NodeId, durable: DurableLog) -> MemberT:
         case = self.case
         clock = case.clocks[node_id - 1] if case.clocks else ClockKnobs()
         kind = FileDisk if case.disk.files else SimDisk
@@ -183,7 +183,7 @@ class Phases[HostT: MemberHost](NodesRun[SimWorld, HostT]):
         for node in self.nodes.values():
             node.disk.knobs = HEALTHY_DISK
 
-    def restart(self, node: HostT) -> None:
+    def restart(self, node: MemberT) -> None:
         node.disk.heal()
         node.apply_ns = 0
         node.clock.set_wall_rate(self.world.kernel.now, 0)

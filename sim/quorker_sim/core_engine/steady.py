@@ -18,7 +18,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cluster.cases.promised_times import SUCCESSION_TIMEOUTS
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.core_engine.members.host import MemberHost, leader_of
+from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.world.phrases import counted, format_duration
@@ -52,7 +52,7 @@ class TermLeader:
 class Steadiness:
     """Runs the steady phase: one fault at a time, each followed by a check of its outcome."""
 
-    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, SimMember]) -> None:
         self._world = world
         self._nodes = nodes
         self._upper_ns = round(LONGEST * world.subject.raft.election_ms * MS)

@@ -13,7 +13,7 @@ from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.cases.subjects import WithClients
-from quorker_sim.core_engine.members.host import MemberHost, leader_of
+from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.membership import CHANGES, planned
 from quorker_sim.core_engine.phases import Phases
@@ -104,11 +104,11 @@ class ClientCluster[NodeT: MemberNode, ClientT: SessionClient](Phases[NodeT]):
             FaultKind.DISK_LOW: self._disk_low,
         }
 
-    def _disk_low(self, node: MemberHost, _: Fault) -> End:
+    def _disk_low(self, node: SimMember, _: Fault) -> End:
         node.disk.full = True
         return lambda: setattr(node.disk, "full", False)
 
-    def _wall_jump(self, node: MemberHost, fault: Fault) -> None:
+    def _wall_jump(self, node: SimMember, fault: Fault) -> None:
         self._jump(node.clock, fault.amount)
 
     def _process_of(self, fault: Fault) -> SessionClient | MemberNode | None:
@@ -122,36 +122,36 @@ class ClientCluster[NodeT: MemberNode, ClientT: SessionClient](Phases[NodeT]):
     def _is_alive(self, fault: Fault) -> bool:
         return self.clients[self.case.subject.struck_client(fault)].alive
 
-    def _client_crash(self, _: MemberHost, fault: Fault) -> End | None:
+    def _client_crash(self, _: SimMember, fault: Fault) -> End | None:
         process = self._process_of(fault)
         if process is None or not self._is_alive(fault):
             return missed
         process.crash(fault.for_ns)
         return None
 
-    def _client_pause(self, _: MemberHost, fault: Fault) -> End:
+    def _client_pause(self, _: SimMember, fault: Fault) -> End:
         process = self._process_of(fault)
         if process is None or (fault.client and not self._is_alive(fault)):
             return missed
         process.pause()
         return process.resume
 
-    def _client_clock_rate(self, _: MemberHost, fault: Fault) -> End | None:
+    def _client_clock_rate(self, _: SimMember, fault: Fault) -> End | None:
         if (process := self._process_of(fault)) is None:
             return missed
         process.clock.set_rate(self.world.kernel.now, fault.amount)
         return None
 
-    def _client_wall_jump(self, _: MemberHost, fault: Fault) -> End | None:
+    def _client_wall_jump(self, _: SimMember, fault: Fault) -> End | None:
         if (process := self._process_of(fault)) is None:
             return missed
         self._jump(process.clock, fault.amount)
         return None
 
-    def _line_reset(self, node: MemberHost, _: Fault) -> None:
+    def _line_reset(self, node: SimMember, _: Fault) -> None:
         cast("MemberNode", node).break_connections()
 
-    def _line_stall(self, node: MemberHost, _: Fault) -> Callable[[], None]:
+    def _line_stall(self, node: SimMember, _: Fault) -> Callable[[], None]:
         return cast("MemberNode", node).stall_connections()
 
     def _jump(self, clock: NodeClock, by_ms: int) -> None:

@@ -84,10 +84,10 @@ class Ending:
         self._stack = stack
         self._workload = workload
         self._operator = operator
-        self._site = stack.site
-        self._case = stack.site.case
+        self._world = stack.world
+        self._case = stack.world.case
         self._conditions = stack.conditions
-        self._began_ns = self._changed_ns = self._progress_ns = self._site.now_ns()
+        self._began_ns = self._changed_ns = self._progress_ns = self._world.now_ns()
         self._commit_index = stack.log.commit_index
         self._state: object = None
         self._former_states: list[object] = []
@@ -97,7 +97,7 @@ class Ending:
         """Return the words with which the story ends, or "" while the run goes on. Raises
         `Violation` if the work is stuck without a reason."""
         case = self._case
-        now_ns = self._site.now_ns()
+        now_ns = self._world.now_ns()
         if now_ns - self._began_ns > LONGEST_WORK_NS:
             return f"the simulation stops {format_duration(LONGEST_WORK_NS)} after the last line, before the work has ended"
         if self._is_busy():  # A list of the work that is left would cost as much as the backlog.
@@ -128,7 +128,7 @@ class Ending:
 
     def _is_story_behind(self) -> bool:
         """Return whether the last change is in the store, but its slow sync has not ended yet."""
-        return self._site.seconds() <= self._synced_at and bool(self._members_ahead())
+        return self._world.seconds() <= self._synced_at and bool(self._members_ahead())
 
     def _without_work(self) -> str:
         """Name what the story does not wait for."""
@@ -155,11 +155,11 @@ class Ending:
         """Date a change. A return to a former state is no progress, as when leaders come and go."""
         if state != self._state:
             self._state = state
-            self._changed_ns = self._site.now_ns()
+            self._changed_ns = self._world.now_ns()
             self._synced_at = max((each.perf_counter() for each in self._members_ahead()), default=0.0)
         if state not in self._former_states:
             self._former_states.append(state)
-            self._progress_ns = self._site.now_ns()
+            self._progress_ns = self._world.now_ns()
 
     def _excuse(self, left: Sequence[Left], quiet_ns: int) -> str:
         """Name what hinders the first part of the work. Each other part needs a cause too."""
@@ -219,7 +219,7 @@ class Ending:
         shifts_ms = sum(
             abs(fault.amount) for fault in self._case.plan if fault.kind is K.CLOCK_WRONG_FOR_GOOD
         )
-        now_wt = self._stack.computers[member_id(1)].clock.epoch_ms + self._site.now_ns() // MS
+        now_wt = self._stack.computers[member_id(1)].clock.epoch_ms + self._world.now_ns() // MS
         timed = chain(
             self._workload.delayed(store, now_wt - 2 * shifts_ms), self._workload.waits_for_rate(store)
         )
@@ -274,7 +274,7 @@ class Ending:
 
     def _wait_of(self, number: int, op: Op) -> Left:
         who = lane(client_id(number))
-        host = self._stack.hosts_of_clients[number - 1]
+        host = self._stack.processes_of_clients[number - 1]
         cut_off = "" if self._conditions.is_served(host) else "it is cut off"
         if op.kind is OpKind.LOCK:
             return Left(fill("{} waits for the lock on {}", who, resource_of(op)), cut_off, [host])
@@ -313,7 +313,7 @@ class Ending:
         return bool(name) and self._stack.nodes[name].replica.raft.has_own_term_commit
 
     def _awake_clients(self) -> list[tuple[int, RealClient]]:
-        hosts = self._stack.hosts_of_clients
+        hosts = self._stack.processes_of_clients
         return [
             (number, each)
             for number, each in self._workload.clients.items()
@@ -322,4 +322,4 @@ class Ending:
 
     def _workers(self) -> list[ProcessId]:
         """Return the processes of the workers that are up and connected."""
-        return [*filter(self._conditions.is_served, self._stack.hosts_of_clients[:-1])]
+        return [*filter(self._conditions.is_served, self._stack.processes_of_clients[:-1])]

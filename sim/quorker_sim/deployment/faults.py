@@ -57,15 +57,15 @@ class PlannedFault(Strike):
         return self._stack.workload
 
     async def perform(self, length_ns: int, position: int | None = None) -> None:
-        site = self._site
+        world = self._world
         fault = self.fault
         self._length_ns = length_ns
-        await trio.sleep_until((site.origin_ns + fault.at_ns) / SECOND)
-        is_optional = has_other_targets(fault, site.case, self._stack.exists)
+        await trio.sleep_until((world.origin_ns + fault.at_ns) / SECOND)
+        is_optional = has_other_targets(fault, world.case, self._stack.exists)
         if is_optional:
-            site.begun.add(position)
+            world.begun.add(position)
         tears = fault.kind is K.POWER_CUT and fault.amount == TORN
-        with trio.move_on_at((site.origin_ns + fault.at_ns + length_ns) / SECOND):
+        with trio.move_on_at((world.origin_ns + fault.at_ns + length_ns) / SECOND):
             await self._wait_for_a_member()
             if tears:
                 await self._tear(position)
@@ -79,31 +79,31 @@ class PlannedFault(Strike):
 
     def _begin(self, targets: list[ProcessId], position: int | None) -> None:
         """Tell that the fault strikes these processes, or that it has missed."""
-        site = self._site
+        world = self._world
         fault = self.fault
         self.struck = targets
         self.later = self._future_members()
         if fault.others and fault.kind is not K.POWER_CUT and not links_of(fault, self.struck):
             self.struck = []  # The target has turned out to be the only process on the other side.
-        start, details = describe_deployment_fault(self._rest(), self.struck, self.later, site.case)
+        start, details = describe_deployment_fault(self._rest(), self.struck, self.later, world.case)
         if not self.struck:
-            site.tell(NEMESIS, EventKind.FAULT, start, missed=1, **details | {"for_ns": 0})
+            world.tell(NEMESIS, EventKind.FAULT, start, missed=1, **details | {"for_ns": 0})
             return
         if fault.app:
             self._workload.installed |= dict.fromkeys(self.struck, fault.app)
         if fault.kind is K.ADD_WORKER:
-            site.tell(NEMESIS, EventKind.FAULT, start, **details)
+            world.tell(NEMESIS, EventKind.FAULT, start, **details)
             self._add_worker(position)
             return
         for name in self.struck:
             self._process = self._stack.processes[name]
             self._count(name, position)
-        self._began = site.tell(NEMESIS, EventKind.FAULT, start, **details)
+        self._began = world.tell(NEMESIS, EventKind.FAULT, start, **details)
         self._end_text = start.end_text
 
     async def _last(self) -> None:
         """Perform the fault until its end."""
-        site = self._site
+        world = self._world
         fault = self.fault
         began = self._began
         # Of overlapping freezes, or faults of one disk or clock, only the last end counts.
@@ -114,10 +114,10 @@ class PlannedFault(Strike):
             target = self._process.name
         with (
             ExitStack() as ending,
-            trio.move_on_at((site.origin_ns + fault.at_ns + self._length_ns) / SECOND),
+            trio.move_on_at((world.origin_ns + fault.at_ns + self._length_ns) / SECOND),
         ):
-            ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
-            ending.callback(site.tell, NEMESIS, EventKind.FAULT_END, self._end_text, began, began=began)
+            ending.callback(world.overlaps.begin(fault.kind, target, self._undo.close))
+            ending.callback(world.tell, NEMESIS, EventKind.FAULT_END, self._end_text, began, began=began)
             await self._ways()[fault.kind]()
             await trio.sleep_forever()
 
@@ -138,19 +138,19 @@ class PlannedFault(Strike):
                 self._begin(self._targets(), position)
                 process.must_tear = True
                 words = "was writing to its log, and only a part of that write reaches the disk"
-                self._site.tell(process.name, EventKind.NOTE, words)
+                self._world.tell(process.name, EventKind.NOTE, words)
                 stack.kill(*self.struck)
                 done.set()
 
-        self._site.before_sync.append(on_sync)
+        self._world.before_sync.append(on_sync)
         try:
             await done.wait()
         finally:
-            self._site.before_sync.remove(on_sync)
+            self._world.before_sync.remove(on_sync)
 
     def _future_members(self) -> list[ProcessId]:
         joined = self._stack.joined
-        return [name for name in later_members(self.fault, self._site.case) if not joined[name].is_set()]
+        return [name for name in later_members(self.fault, self._world.case) if not joined[name].is_set()]
 
     async def _wait_for_a_member(self) -> None:
         """If the fault has no target yet, wait until the first one joins."""
@@ -162,7 +162,7 @@ class PlannedFault(Strike):
         fault = self.fault
         if fault.for_ns >= FOREVER_NS or not self.struck:
             return fault
-        return replace(fault, for_ns=fault.for_ns - max(0, self._site.run_ns() - fault.at_ns))
+        return replace(fault, for_ns=fault.for_ns - max(0, self._world.run_ns() - fault.at_ns))
 
     def _targets(self) -> list[ProcessId]:
         """Return the processes that the fault strikes now. A member that has not been added yet, or
@@ -179,14 +179,14 @@ class PlannedFault(Strike):
         elif target is Target.FOLLOWER:
             names = [name for name in self._members if name in awake and not awake[name].is_leader][:1]
         elif target is Target.HOLDER and (holder := stack.leases.beliefs.job_holder()):
-            names = [stack.hosts_of_clients[holder - 1]]
+            names = [stack.processes_of_clients[holder - 1]]
         known = [name for name in names if stack.exists(name) and name in stack.processes]
         must_run = self.fault.kind in OF_RUNNING_PROCESSES
         return [name for name in known if not (must_run and stack.processes[name].is_dead)]
 
     def _is_frozen(self, name: ProcessId) -> bool:
         process = self._stack.processes[name]
-        return process in self._site.frozen and not process.is_syncing
+        return process in self._world.frozen and not process.is_syncing
 
     def _hold_down(self) -> None:
         """Keep the processes from starting until this fault and each overlapping one have ended."""
@@ -204,8 +204,8 @@ class PlannedFault(Strike):
 
     def _add_worker(self, position: int | None) -> None:
         """Start a worker. That harms nobody, so the oracles learn of no fault."""
-        self._site.begun.add(position)
-        self._site.note(f"fault {self.fault.kind}")
+        self._world.begun.add(position)
+        self._world.note(f"fault {self.fault.kind}")
         for name in self.struck:
             self._stack.computers[name].is_retired = False
             self._stack.start(name)
@@ -219,7 +219,7 @@ class PlannedFault(Strike):
         """Send SIGTERM. A process that is shutting down ends at once, as a real one does."""
         self._hold_down()
         process = self._process
-        if process.stopped_at < self._site.seconds() and not self._is_frozen(process.name):
+        if process.stopped_at < self._world.seconds() and not self._is_frozen(process.name):
             process.kill(SECOND_SIGTERM)
         else:
             process.stop(0)
@@ -241,23 +241,23 @@ class PlannedFault(Strike):
         if harm.damage:
             harm.other_voters = len(self._stack.voters() - {self._process.name})
         else:
-            self._site.tell(self._process.name, EventKind.NOTE, "has no synced log that could be damaged")
+            self._world.tell(self._process.name, EventKind.NOTE, "has no synced log that could be damaged")
 
     async def clock_rate(self) -> None:
-        site = self._site
+        world = self._world
         clock = self._process.computer.clock
-        clock.set_rate(site.now_ns(), self.fault.amount)
-        self._undo.callback(lambda: clock.set_rate(site.now_ns(), 0))
+        clock.set_rate(world.now_ns(), self.fault.amount)
+        self._undo.callback(lambda: clock.set_rate(world.now_ns(), 0))
         if abs(self.fault.amount) > DRIFT_MAX_PPM:
             words = "the clock of {} runs {}, and the premise is that {}"
             because = fill(
                 words, lane(self._process.name), drift_words(self.fault.amount), BOUNDED_DRIFT.meaning
             )
-            site.lessons.expect(BOUNDED_DRIFT, because)
-            site.leave_unchecked("The bounds of T1, T2, T3 and T5 on the length of a lease", because)
+            world.lessons.expect(BOUNDED_DRIFT, because)
+            world.leave_unchecked("The bounds of T1, T2, T3 and T5 on the length of a lease", because)
 
     async def lossy_link(self) -> None:
-        losses = self._site.losses
+        losses = self._world.losses
         share = self.fault.amount / MILLION
 
         def end(link: Link) -> None:
@@ -291,8 +291,8 @@ class PlannedFault(Strike):
         await self._cut(links_of(self.fault, self.struck))
 
     async def slow_pair(self) -> None:
-        seconds = delay_ns(self.fault, self._site.case) / SECOND
-        delays = self._site.delays
+        seconds = delay_ns(self.fault, self._world.case) / SECOND
+        delays = self._world.delays
 
         def add(change: float) -> None:
             for link in links_of(self.fault, self.struck):

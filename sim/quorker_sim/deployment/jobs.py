@@ -75,7 +75,7 @@ class ScenarioRunner(TaskRunner):
         if any(task.runs_in == "process" for task in self.app.tasks.values()):
             tasks.start_soon(self.processes.renew)
         async with super().working(tasks):
-            if any(each.app.declared for each in versions) and not self.process.site.is_calm:
+            if any(each.app.declared for each in versions) and not self.process.world.is_calm:
                 tasks.start_soon(self._declare)
             yield
 
@@ -89,7 +89,7 @@ class ScenarioRunner(TaskRunner):
         grant = job.grant
         declarations = self.workload.declarations
         work_ms, fault = 0, None
-        if not process.site.is_calm:
+        if not process.world.is_calm:
             if unfit := declarations.unfit(self.version, grant):
                 self._note_unfit(grant, unfit)
                 return unfit
@@ -103,7 +103,7 @@ class ScenarioRunner(TaskRunner):
                 await trio.sleep(seconds)
             elif failure := await self._work_in_process(grant, seconds, fails=fault is not None):
                 return failure
-            if fault and not process.site.is_calm:
+            if fault and not process.world.is_calm:
                 try:
                     return declarations.failure_by(fault, task)
                 except WorkerCrash:
@@ -113,14 +113,14 @@ class ScenarioRunner(TaskRunner):
 
     def _note_unfit(self, grant: JobGrant, failure: Failure) -> None:
         self.workload.unfit.add((self.version.name, grant.task, grant.args))
-        if story := self.process.site.trace.story:
+        if story := self.process.world.trace.story:
             facts_of(story).unfit[grant.token] = failure.message
 
     async def _work_in_process(self, grant: JobGrant, seconds: float, *, fails: bool) -> Failure | None:
         """Return the failure of a timeout, or raise `LeaseOver`, as `ChildPool.run` does."""
 
         def on_end(reason: KillReason) -> None:
-            story = self.process.site.trace.story
+            story = self.process.world.trace.story
             if story is not None and self.process.is_paused:
                 own_end = "failed" if fails else "finished"
                 facts_of(story).process_ends[grant.token] = (
@@ -172,7 +172,7 @@ class ScenarioClient(RealClient):
         self.oracles.orders[name.encode()] = order
         if job.start:
             workload.starts.add(job.start)
-        if story := self._process.site.trace.story:
+        if story := self._process.world.trace.story:
             facts_of(story).jobs_of_ops.setdefault(op, []).append(order.ids)
             if op.call:
                 facts_of(story).task_calls[name.encode()] = call.words()
@@ -190,7 +190,7 @@ class ScenarioClient(RealClient):
             record(None, None)
             if not self._process.is_dead:
                 news = fill("{} has set {}", lane(client_id(self.id)), rule_words(rule))
-                self._process.site.tell(self._process.name, EventKind.OPERATION, "has set a rule", news=news)
+                self._process.world.tell(self._process.name, EventKind.OPERATION, "has set a rule", news=news)
 
         self.call(change)
 
@@ -218,7 +218,7 @@ class ScenarioWorkload(CommandWorkload):
         self.crashed: set[Process] = set()  # by a job
         self.refusal: AppRefused | None = None
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._planned_ms = planned_ns(self._case) // MS
         self._waiting: dict[trio.CancelScope, Op] = {}  # the calls that need the answer to an earlier one
 
@@ -227,9 +227,9 @@ class ScenarioWorkload(CommandWorkload):
         client = ScenarioClient(number, process, cluster, self._checks)
         holder = client.holder
         holder.workload = self
-        holder.version = self.declarations.all_tasks if self._site.is_calm else self.version_on(process.name)
+        holder.version = self.declarations.all_tasks if self._world.is_calm else self.version_on(process.name)
         holder.processes = WorkerProcesses(process, lambda: cluster.lease_seconds)
-        client.takes_jobs |= self._site.is_calm
+        client.takes_jobs |= self._world.is_calm
         return client
 
     def version_on(self, name: ProcessId) -> Version:
@@ -255,7 +255,7 @@ class ScenarioWorkload(CommandWorkload):
             calls = [TaskCall.of(each.call) for each in ops]
             if needed_by(calls):
                 self._waiting[scope := trio.CancelScope()] = op
-                self._site.nursery.start_soon(self._enqueue_later, scope, ops, calls)
+                self._world.nursery.start_soon(self._enqueue_later, scope, ops, calls)
             else:
                 self._enqueue(ops, calls, {})
 
@@ -270,7 +270,7 @@ class ScenarioWorkload(CommandWorkload):
                 client.perform(op, partial(act, client))
         except AppRefused as refusal:
             self.refusal = refusal
-            self._site.end()
+            self._world.end()
         return True
 
     def _enqueue(self, ops: Sequence[Op], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
@@ -320,7 +320,7 @@ class ScenarioWorkload(CommandWorkload):
 
     def _is_far(self, job: Job) -> bool:
         last_wt = (
-            self._stack.computers[member_id(1)].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
+            self._stack.computers[member_id(1)].clock.epoch_ms + self._world.origin_ns // MS + self._planned_ms
         )
         slot = dict(job.spec.headers).get(SLOT_HEADER)
         if slot is not None and int(slot) > last_wt:
@@ -335,7 +335,7 @@ class ScenarioWorkload(CommandWorkload):
         """Yield the unfinished jobs of one state, so that a caller can stop at the first."""
         owed = self._checks.jobs.owed(store, self.declarations.all_tasks.queues)
         jobs = filter(owed.is_owed, map(store.jobs.__getitem__, store.index.states[state].values()))
-        return (job for job in jobs if self._site.is_calm or not self.is_beyond_story(job))
+        return (job for job in jobs if self._world.is_calm or not self.is_beyond_story(job))
 
     def delayed(self, store: JobStore, now_wt: int) -> Iterator[Job]:
         """Yield the jobs that wait for a time, unless the last of such times has passed."""
@@ -355,7 +355,7 @@ class ScenarioWorkload(CommandWorkload):
     def latest_wt(self) -> int:
         """The final checks set the clocks ahead only when no schedule would fire for that."""
         store = self._stack.log.store
-        if self._site.is_calm and store.recurring:
+        if self._world.is_calm and store.recurring:
             return 0
         return max([super().latest_wt(), *(store.jobs[each].due_wt for each in self.unfinished(store))])
 

@@ -21,15 +21,15 @@ class Leadership:
 
     def __init__(self, stack: Stack) -> None:
         self._stack = stack
-        self._site = stack.site
-        self._election_seconds = stack.site.case.subject.election_timeout_ms / 1000
+        self._world = stack.world
+        self._election_seconds = stack.world.case.subject.election_timeout_ms / 1000
         self._leader: tuple[Node, int] | None = None  # with its term, at the last look
         self._state = ""
         self._since = 0.0
 
     def check(self, _: float) -> None:
-        now = self._site.seconds()
-        if self._leader is not None and not self._site.is_calm:
+        now = self._world.seconds()
+        if self._leader is not None and not self._world.is_calm:
             self._judge(*self._leader, (now - self._since) / self._election_seconds)
         node = self._stack.leader
         leader = (node, node.replica.raft.term) if node else None
@@ -49,7 +49,7 @@ class Leadership:
         if name in conditions.majority(self._election_seconds / 2):
             return "healthy"
         others = conditions.majority()
-        is_heard = any(not self._site.cuts[name, other] for other in others)
+        is_heard = any(not self._world.cuts[name, other] for other in others)
         return "deaf" if is_heard and name not in others else ""
 
     def _judge(self, leader: Node, term: int, timeouts: float) -> None:
@@ -57,7 +57,7 @@ class Leadership:
         raft = leader.replica.raft
         if self._state == "healthy" and raft.term > term and timeouts > 1:
             problem = f"{name} hears of term {raft.term} and stops leading, although it is healthy and has a majority"
-            self._site.fail(Violation(STABLE_LEADER, problem, who=name))
+            self._world.fail(Violation(STABLE_LEADER, problem, who=name))
         elif self._state == "deaf" and leader.is_leader and timeouts > ELECTIONS_TO_STEP_DOWN + 1:
             problem = f"{name} hears no majority but still leads, and its heartbeats prevent an election"
-            self._site.fail(Violation(SUCCESSION, problem, who=name))
+            self._world.fail(Violation(SUCCESSION, problem, who=name))

@@ -25,14 +25,14 @@ class Premises:
 
     def __init__(self, stack: Stack) -> None:
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._conditions = stack.conditions
-        self._step_seconds = stack.site.case.subject.election_timeout_ms / 1000 / STEPS_PER_ELECTION
-        self._looked_until = self._had_majority_at = stack.site.seconds()
+        self._step_seconds = stack.world.case.subject.election_timeout_ms / 1000 / STEPS_PER_ELECTION
+        self._looked_until = self._had_majority_at = stack.world.seconds()
 
     def check(self, until: float) -> None:
         """Look at the run before its clock jumps to the time `until`."""
-        if self._site.is_calm or until < self._looked_until + LOOK_SECONDS:
+        if self._world.is_calm or until < self._looked_until + LOOK_SECONDS:
             return
         self._looked_until = until
         self._check_majority()
@@ -42,7 +42,7 @@ class Premises:
     def _check_majority(self) -> None:
         """A moment without a majority, as when a new member gets its vote, does not count."""
         conditions = self._conditions
-        if WRITES in self._site.unchecked or conditions.majority(self._step_seconds):
+        if WRITES in self._world.unchecked or conditions.majority(self._step_seconds):
             self._had_majority_at = self._looked_until
         if self._looked_until - self._had_majority_at < self._step_seconds:
             return
@@ -50,19 +50,19 @@ class Premises:
             trouble = f"every majority of the members had {conditions.hindrance(usable, self._step_seconds)}"
         else:
             trouble = fill("no majority of the members was up and connected{}", not_counting(self._stack))
-        self._site.leave_unchecked(WRITES, fill("for some time, {}", trouble))
+        self._world.leave_unchecked(WRITES, fill("for some time, {}", trouble))
 
     def _check_speed(self) -> None:
         conditions = self._conditions
-        if PROMPTNESS in self._site.unchecked:
+        if PROMPTNESS in self._world.unchecked:
             return
-        workers = filter(conditions.is_up, self._stack.hosts_of_clients[:-1])
+        workers = filter(conditions.is_up, self._stack.processes_of_clients[:-1])
         if any(conditions.slowest_seconds(name) > FAST_SECONDS for name in workers):
             because = f"it needs syncs and packets of at most {FAST_SECONDS * 1000:g} ms, and no full disk"
-            self._site.leave_unchecked(PROMPTNESS, because)
+            self._world.leave_unchecked(PROMPTNESS, because)
 
     def _check_clock(self) -> None:
         """A clock that is behind jumps ahead when it is corrected, or when another member leads."""
         leader = self._stack.leader
         if leader and self._stack.computers[name := member_id(leader.node_id)].clock.wall_offset_ms:
-            self._site.leave_unchecked(DELAYS, fill("{} has led with a wrong clock", lane(name)))
+            self._world.leave_unchecked(DELAYS, fill("{} has led with a wrong clock", lane(name)))

@@ -39,7 +39,7 @@ from quorker_sim.stack_engine.disk_contents import surviving_index
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.oracles.jobs import LOST
 from quorker_sim.stack_engine.phases import PhasedRun
-from quorker_sim.stack_engine.troubles import Troubles
+from quorker_sim.stack_engine.run_settings import RunSettings
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.trace import Trace
@@ -84,25 +84,25 @@ class DeploymentRun(PhasedRun):
         self._knobs = case.subject.deployment
         self._set_clocks(before_ms=HOUR_MS)
         self.on_answer: Callable[[], None] = lambda: None
-        self.site.hidden_ns = math.inf
+        self.world.hidden_ns = math.inf
         self._rewind: Callable[[], None] = lambda: None
         self._lines = trio.CancelScope()  # of the faults and calls of the file
 
-    def troubles_of(self, case: Case[OnStack]) -> Troubles:
+    def settings_of(self, case: Case[OnStack]) -> RunSettings:
         usual = NodeConfig(data_dir=Path())
         names = ("segment_bytes", "reserve_bytes", "low_bytes")
-        return Troubles(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
+        return RunSettings(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
 
     def run(self) -> None:
         if self._knobs.app:
-            guarded = GuardedApp(self._knobs, self.site)
+            guarded = GuardedApp(self._knobs, self.world)
             guarded.run(partial(self._run_with, caller=guarded.call))
         else:
             self._run_with({"": built_in_app()}, directly)
 
     def _run_with(self, apps: Mapping[str, App], caller: Caller) -> None:
         self._declarations = Declarations(apps, self._case, caller)
-        if story := self.site.trace.story:
+        if story := self.world.trace.story:
             facts_of(story).is_deployment = True
             if self._knobs.app:
                 facts_of(story).arguments_in = _arguments_in
@@ -112,11 +112,11 @@ class DeploymentRun(PhasedRun):
             super().run()
         if self._clients.refusal:
             raise self._clients.refusal
-        if self.site.violation is None:
+        if self.world.violation is None:
             self._rewind()
-        if self.site.trace.story:
-            facts_of(self.site.trace.story).about_app += unused(rules_of(self._case), self._clients.starts)
-            for call in self.site.trace.story.calls:
+        if self.world.trace.story:
+            facts_of(self.world.trace.story).about_app += unused(rules_of(self._case), self._clients.starts)
+            for call in self.world.trace.story.calls:
                 in_words_of_file(call)
 
     def _about_app(self) -> Iterator[str]:
@@ -133,7 +133,7 @@ class DeploymentRun(PhasedRun):
             yield
 
     async def _phases(self) -> None:
-        case = self.site.case
+        case = self.world.case
         faults = [PlannedFault(self.stack, fault, self._on_new_cluster) for fault in case.plan]
         self._watch_time()
         await self._start()
@@ -150,9 +150,9 @@ class DeploymentRun(PhasedRun):
         computers = self.stack.computers
         if lost := [lane(name) for name in self.stack.members if computers[name].cannot_rejoin]:
             because = fill("{} has lost its data, and too few members are left for it to rejoin", lost[0])
-            self.site.leave_unchecked(RECOVERY, because)
+            self.world.leave_unchecked(RECOVERY, because)
             self._check_disks()
-        elif not self.site.lessons.have_lost_the_model:
+        elif not self.world.lessons.have_lost_the_model:
             await self._recover("the final checks end all faults")
 
     def _check_disks(self) -> None:
@@ -160,8 +160,8 @@ class DeploymentRun(PhasedRun):
         stack = self.stack
         surviving = surviving_index(stack)
         if any(each.has_lost_only_disk for each in stack.computers.values()):
-            self.site.leave_unchecked(DURABILITY, "the only voting member has lost its data")
-        elif surviving < stack.log.commit_index and not self.site.lessons.have_lost_the_model:
+            self.world.leave_unchecked(DURABILITY, "the only voting member has lost its data")
+        elif surviving < stack.log.commit_index and not self.world.lessons.have_lost_the_model:
             problem = f"no member's disk has the committed entry {surviving + 1}"
             raise Violation(LOST, problem, entry=surviving + 1)
 
@@ -173,17 +173,17 @@ class DeploymentRun(PhasedRun):
         try:
             return ending.verdict()
         except Violation as stuck:
-            if not self.site.lessons.explain(stuck, self.site.run_ns()):
+            if not self.world.lessons.explain(stuck, self.world.run_ns()):
                 raise
             return fill("the work cannot go on after that breach: {}", stuck.detail)
 
     async def _ending(self) -> str:
         """Wait for the end of the story, and return its words."""
-        site = self.site
+        world = self.world
         if self._knobs.until_ms:
-            await trio.sleep_until((site.origin_ns + self._knobs.until_ms * MS) / SECOND)
+            await trio.sleep_until((world.origin_ns + self._knobs.until_ms * MS) / SECOND)
             return "the story ends, as `until` says"
-        await trio.sleep_until((site.origin_ns + planned_ns(site.case)) / SECOND + POLL_SECONDS)
+        await trio.sleep_until((world.origin_ns + planned_ns(world.case)) / SECOND + POLL_SECONDS)
         ending = Ending(self.stack, self._clients, self._operator)
         while not (words := self._verdict(ending)):  # noqa: ASYNC110  # It has no event.
             await trio.sleep(POLL_SECONDS)
@@ -199,7 +199,7 @@ class DeploymentRun(PhasedRun):
     async def _start(self) -> None:
         """Elect the leader, and connect the clients in the order of their numbers. The latencies
         begin only then, so that even a cluster with too slow links begins healthy."""
-        site = self.site
+        world = self.world
         stack = self.stack
         case = self._case
         leader = member_id(self._knobs.leader)
@@ -209,7 +209,7 @@ class DeploymentRun(PhasedRun):
             stack.nodes[leader].replica.campaign()
             stack.nodes[leader].wake()
         await self._until(lambda: stack.log.store.level == stack.knobs.supports)
-        for number, name in enumerate(stack.hosts_of_clients, 1):
+        for number, name in enumerate(stack.processes_of_clients, 1):
             if stack.exists(name):
                 stack.start(name)
                 await self._until(partial(self._is_ready, number, leader))
@@ -217,29 +217,29 @@ class DeploymentRun(PhasedRun):
         share = case.seed % MILLION * GOLDEN % 1
         self._operator.lag_seconds = share * OPERATOR_LAG_SECONDS
         await trio.sleep(SETTLE_SECONDS + share * stack.knobs.ttl_ms / 1000 / RENEWALS)
-        await trio.sleep_until(math.ceil(site.now_ns() / MS) * MS / SECOND)
+        await trio.sleep_until(math.ceil(world.now_ns() / MS) * MS / SECOND)
         if self._knobs.clock_wt:
-            now_ms = site.now_ns() // MS
+            now_ms = world.now_ns() // MS
             self._set_clocks(DECLARING_MS, now_ms)
             self._clients.clocks_are_set.set()
             await trio.sleep_until((now_ms + DECLARING_MS) * MS / SECOND)
-        site.delays = {link: (seconds, 0) for link, seconds in usual_delays(case).items()}
-        site.origin_ns = site.hidden_ns = site.now_ns()
+        world.delays = {link: (seconds, 0) for link, seconds in usual_delays(case).items()}
+        world.origin_ns = world.hidden_ns = world.now_ns()
         self._operator.start()
-        if (story := site.trace.story) is not None:
+        if (story := world.trace.story) is not None:
             story.start_events = len(story.events)
-            story.client_lane = stack.hosts_of_clients[-1]
-        site.tell(RUN, EventKind.PHASE, fill("the cluster is healthy, and {} leads", lane(leader)))
+            story.client_lane = stack.processes_of_clients[-1]
+        world.tell(RUN, EventKind.PHASE, fill("the cluster is healthy, and {} leads", lane(leader)))
 
     async def _set_rules(self) -> None:
-        client = self._clients.clients[len(self.stack.hosts_of_clients)]
+        client = self._clients.clients[len(self.stack.processes_of_clients)]
         for rule in map(Rule.of, self._knobs.rules):
             client.set_rule(rule)
             await self._until(lambda: not client.open_calls)
 
     async def _until(self, is_true: Callable[[], bool]) -> None:
         while not is_true():
-            if self.site.now_ns() > self.site.case.calm_ns:
+            if self.world.now_ns() > self.world.case.calm_ns:
                 raise Violation("liveness", "the cluster does not start", who=self.stack.members)
             await trio.sleep(START_POLL_SECONDS)
 
@@ -266,44 +266,44 @@ class DeploymentRun(PhasedRun):
 
     def _answer(self, words: str) -> None:
         """End the story, unless it has ended, and prepare the final checks."""
-        if self.site.is_calm:
+        if self.world.is_calm:
             return
-        site = self.site
+        world = self.world
         stack = self.stack
-        story = self.site.trace.story
+        story = self.world.trace.story
         self._clients.skip_waiting_calls()
-        site.tell(RUN, EventKind.PHASE, words)
+        world.tell(RUN, EventKind.PHASE, words)
         if story is not None:
             facts_of(story).surviving_index = surviving_index(stack)
-        of_tasks = ((at, fault) for at, fault in enumerate(site.case.plan) if fault.kind in OF_TASKS)
-        site.begun -= {at for at, fault in of_tasks if fault not in self._clients.felt}
+        of_tasks = ((at, fault) for at, fault in enumerate(world.case.plan) if fault.kind in OF_TASKS)
+        world.begun -= {at for at, fault in of_tasks if fault not in self._clients.felt}
         self.on_answer()
         self._lines.cancel()
-        ended_ns = site.run_ns()
-        sometimes = Counter(site.sometimes)
+        ended_ns = world.run_ns()
+        sometimes = Counter(world.sometimes)
         committed = stack.committed
         rewind_story = story.bookmark() if story else lambda: None
 
         def rewind() -> None:
-            site.ended_ns = ended_ns
-            site.sometimes = sometimes
+            world.ended_ns = ended_ns
+            world.sometimes = sometimes
             stack.committed = committed
             rewind_story()
 
         self._rewind = rewind
-        site.is_calm = True
+        world.is_calm = True
         self._clients.story_has_ended.set()
         for number, client in self._clients.clients.items():
             # The recovery would wait for open calls. The client restarts as a worker, since there
             # may be no other.
             if client.open_calls or client.in_hand or not client.takes_jobs:
-                site.struck.add(name := stack.hosts_of_clients[number - 1])
+                world.struck.add(name := stack.processes_of_clients[number - 1])
                 stack.processes[name].restart_seconds = 0
                 stack.kill(name)
 
     async def _recover(self, text: str) -> None:
-        self.site.delays = {}
+        self.world.delays = {}
         await super()._recover(text)
 
     def _recovery_ns(self) -> int:
-        return self.site.case.calm_ns + 2 * self.stack.knobs.ttl_ms * MS
+        return self.world.case.calm_ns + 2 * self.stack.knobs.ttl_ms * MS

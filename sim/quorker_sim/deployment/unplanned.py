@@ -32,20 +32,20 @@ class UnplannedEvents:
     def __init__(self, stack: Stack, faults: Sequence[PlannedFault], crashed: Container[Process]) -> None:
         self._crashed = crashed  # by a job, as a `crashing-task` says
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._faults = faults
         self._lives = {name: self._life_of(name) for name in stack.computers}
 
     def check(self, _: float) -> None:
-        if self._site.is_calm:
+        if self._world.is_calm:
             return
         for name, what in self._unplanned():
-            self._site.fail(
+            self._world.fail(
                 Violation(ORACLE, f"{name} {what}, although no line of the file says so", who=name)
             )
 
     def _unplanned(self) -> Iterator[tuple[str, str]]:
-        site = self._site
+        world = self._world
         for name, computer in self._stack.computers.items():
             before = self._lives[name]
             life = self._life_of(name)
@@ -56,14 +56,14 @@ class UnplannedEvents:
                 yield name, "has a wrong clock"
             if computer.clock.rate_ppm and not self._is_struck(name, *OF_RATES):
                 yield name, "has a clock that drifts"
-        for one, other in site.losses:
+        for one, other in world.losses:
             is_planned = self._is_struck(one, K.LOSSY_LINK) or self._is_struck(other, K.LOSSY_LINK)
             if all(map(self._stack.exists, (one, other))) and not is_planned:
                 yield one, f"loses packets to {other}"
-        for process in site.frozen:
+        for process in world.frozen:
             if not process.is_syncing and not self._is_struck(process.name, *OF_FREEZES):
                 yield process.name, "is frozen"
-        for one, other in +site.cuts:
+        for one, other in +world.cuts:
             if all(map(self._stack.exists, (one, other))) and not self._is_cut(one, other):
                 yield one, f"is cut off from {other}"
 
@@ -77,12 +77,12 @@ class UnplannedEvents:
     def _may_change(self, name: ProcessId, before: Life) -> bool:
         """Return whether this process may start or stop now. After SIGTERM, it decides by itself
         when it ends."""
-        now_ns = self._site.run_ns()
+        now_ns = self._world.run_ns()
         is_shutting_down = not before.is_running and not before.is_dead
         change = OpKind.ADD_MEMBER if before.process is None else OpKind.REMOVE
         is_changed = any(
             (op.kind, member_id(op.node)) == (change, name) and op.at_ns <= now_ns
-            for op in self._site.subject.ops
+            for op in self._world.subject.ops
         )
         is_refused = before.is_running and self._stack.computers[name].cannot_rejoin
         processes = (before.process, self._stack.processes.get(name))
@@ -96,7 +96,7 @@ class UnplannedEvents:
         )
 
     def _is_struck(self, name: ProcessId, *kinds: FaultKind) -> bool:
-        now_ns = self._site.run_ns()
+        now_ns = self._world.run_ns()
         return any(
             name in (*each.struck, *each.later)
             and each.fault.kind in kinds

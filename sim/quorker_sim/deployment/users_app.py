@@ -29,7 +29,7 @@ from quorker.isolation.stored_clocks import expect_subject
 from quorker_core.errors import QuorkerError
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
 from quorker_sim.cluster.cases.knobs import DeploymentKnobs
-from quorker_sim.stack_engine.devices import Process, Site
+from quorker_sim.stack_engine.devices import Process, StackWorld
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine
@@ -97,13 +97,13 @@ def _place_of(error: BaseException) -> str:
 class GuardedApp:
     """Calls the code of a scenario's App. Use it only within `run`."""
 
-    def __init__(self, knobs: DeploymentKnobs, site: Site) -> None:
+    def __init__(self, knobs: DeploymentKnobs, world: StackWorld) -> None:
         self._knobs = knobs
-        self._site = site
+        self._world = world
         self._folder = Path(knobs.folder).resolve()
         self._names = (knobs.app, *knobs.versions)
         self._packages = {name.partition(":")[0].partition(".")[0] for name in self._names}
-        self._randomness = HostRandomness(site.case.seed)
+        self._randomness = HostRandomness(world.case.seed)
         self._is_importing = True
         self._guard = Guard(self._allows, self._culprit, self._refusal, is_own=self._is_own)
 
@@ -140,8 +140,8 @@ class GuardedApp:
             raise
         finally:
             _is_calling.reset(token)
-            if self._guard.refusal and self._site.origin_ns:
-                self._site.end()
+            if self._guard.refusal and self._world.origin_ns:
+                self._world.end()
 
     def _allows(self, effect: Effect) -> bool:
         """Let a library start a process during the import, as Sentry does to ask git."""
@@ -177,7 +177,7 @@ class GuardedApp:
         if not isinstance(process, Process):
             return self._knobs.clock_wt * MS if is_wall else 0
         clock = process.computer.clock
-        return (clock.wall_ms if is_wall else clock.monotonic_ms)(self._site.now_ns()) * MS
+        return (clock.wall_ms if is_wall else clock.monotonic_ms)(self._world.now_ns()) * MS
 
 
 @contextmanager

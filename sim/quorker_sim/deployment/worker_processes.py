@@ -59,7 +59,7 @@ class WorkerProcesses(Watchdog):
         child = self.alive[token] = _Child(token, trio.current_time() + seconds, on_end)
         self.watch(token, timeout or math.inf)
         with running_on(REAL):  # The scheduler holds back the tasks of a frozen machine.
-            self._worker.site.nursery.start_soon(self._live, child)
+            self._worker.world.nursery.start_soon(self._live, child)
         try:
             with trio.move_on_after(timeout or math.inf):
                 await child.has_ended.wait()

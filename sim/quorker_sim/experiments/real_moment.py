@@ -23,9 +23,9 @@ def real_view(cluster: PhasedRun, at_ns: int) -> ClusterAtInstant:
     """Run the case until all events of `at_ns` have happened, or to its end."""
 
     views = list[ClusterAtInstant]()
-    site = cluster.site
-    jump = cluster.site.clock.deadline_to_sleep_time
-    end = cluster.site.end
+    world = cluster.world
+    jump = cluster.world.clock.deadline_to_sleep_time
+    end = cluster.world.end
 
     def look(now_ns: int, *, is_over: bool) -> None:
         if not views:
@@ -33,21 +33,21 @@ def real_view(cluster: PhasedRun, at_ns: int) -> ClusterAtInstant:
             views.append(ClusterAtInstant(now_ns, nodes, cluster.stack.log.commit_index, is_over))
 
     def jump_or_stop(deadline: float) -> float:
-        if views or deadline * SECOND - site.hidden_ns < at_ns + 0.5:  # times are rounded to nanoseconds
+        if views or deadline * SECOND - world.hidden_ns < at_ns + 0.5:  # times are rounded to nanoseconds
             return jump(deadline)
         look(at_ns, is_over=False)
         end()
         return 0
 
     def look_and_end() -> None:
-        look(site.run_ns(), is_over=True)
+        look(world.run_ns(), is_over=True)
         end()
 
     if isinstance(cluster, DeploymentRun):
         cluster.on_answer = look_and_end
     with (
-        patch.object(site.clock, "deadline_to_sleep_time", jump_or_stop),
-        patch.object(site, "end", look_and_end),
+        patch.object(world.clock, "deadline_to_sleep_time", jump_or_stop),
+        patch.object(world, "end", look_and_end),
     ):
         cluster.run()
     return views[0]
@@ -62,7 +62,7 @@ def _member(cluster: PhasedRun, name: ProcessId) -> NodeView:
     raft = node.replica.raft
     disk = _disk(process.files.image())
     store = JobStore.restore(node.replica.store.snapshot().chunks())
-    return view_of_core(raft, raft.applied_index, store, disk, is_paused=process in cluster.site.frozen)
+    return view_of_core(raft, raft.applied_index, store, disk, is_paused=process in cluster.world.frozen)
 
 
 def _disk(image: Image | None) -> DurableLog:

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
-from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.driver import SimMember
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
 
@@ -61,12 +61,12 @@ class ClusterAtInstant:
     is_over: bool
 
 
-def view_of(host: MemberHost) -> NodeView:
+def view_of(member: SimMember) -> NodeView:
     """Return the current state of a member, read from its disk if the member is down."""
-    if host.raft is None:
-        return view_of_disk(host.id, host.disk.durable)
-    store = host.replica.store if isinstance(host, ReplicaNode) else getattr(host, "state", None)
-    return view_of_core(host.raft, host.applied_index, store, host.disk.durable, is_paused=host.paused)
+    if member.raft is None:
+        return view_of_disk(member.id, member.disk.durable)
+    store = member.replica.store if isinstance(member, ReplicaNode) else getattr(member, "state", None)
+    return view_of_core(member.raft, member.applied_index, store, member.disk.durable, is_paused=member.paused)
 
 
 def view_of_disk(node_id: int, disk: DurableLog) -> NodeView:

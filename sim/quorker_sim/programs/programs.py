@@ -568,7 +568,7 @@ class ProgramRun(RealRun):
             LONG_PAUSES.during_run(is_free_threaded=self.stack.installation.is_free_threaded),
             simulated_drivers(),
             simulated_library(
-                self.site.case.seed, {**self._connections.replacements(), **of_storage, **of_commands}
+                self.world.case.seed, {**self._connections.replacements(), **of_storage, **of_commands}
             ),
             self._connections.simulating(),
             guarding_real_machine(
@@ -579,10 +579,10 @@ class ProgramRun(RealRun):
 
     def _drop_objects(self) -> None:
         self.stack.drop_objects()
-        if self.site.violation is not None:
-            add_hints(self.site.violation, self.stack.shared_packages())
+        if self.world.violation is not None:
+            add_hints(self.world.violation, self.stack.shared_packages())
         drop_variables(*(call.error for call in self.timeline.cluster.history))
-        violation = self.site.violation
+        violation = self.world.violation
         if violation and (violation.blames in self.stack.processes or violation.oracle == STAYING):
             drop_variables(violation)
 
@@ -619,7 +619,7 @@ class ProgramRun(RealRun):
         trio.socket.set_custom_socket_factory(TrioSockets())
         trio.lowlevel.add_instrument(self.stack.memories)
         trio.lowlevel.add_instrument(TURNS)
-        if self.site.case.clocks:
+        if self.world.case.clocks:
             tell_wrong_clocks(self.stack)
         if self._app is not None:
             return await super()._phases()
@@ -635,7 +635,7 @@ class ProgramRun(RealRun):
         if self.case.subject.resets_clocks:
             reset_clocks(self.stack, self.timeline.injected)
         if self._app is None:
-            self.site.tell(RUN, EventKind.PHASE, "all faults end")
+            self.world.tell(RUN, EventKind.PHASE, "all faults end")
         else:
             await super()._settle()
 
@@ -657,7 +657,7 @@ class ProgramRun(RealRun):
         return self.stack.restarting() or super().owed()
 
     def coming_jobs(self) -> str:
-        return self._connections.outboxes.unsent(self.site.now_ns())
+        return self._connections.outboxes.unsent(self.world.now_ns())
 
     def recover(self) -> ProcessGenerator:
         yield from super().recover()

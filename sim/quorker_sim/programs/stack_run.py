@@ -33,7 +33,7 @@ from quorker_sim.programs.processes.named_programs import named_function
 from quorker_sim.programs.storage_api.liveness import StorageJobs, is_of_api
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.run import BuildStack, StackRun
-from quorker_sim.stack_engine.troubles import Troubles, search_troubles
+from quorker_sim.stack_engine.run_settings import RunSettings, search_settings
 from quorker_sim.stack_engine.workload import RealWorkload
 from quorker_sim.stories.events import NOTHING
 from quorker_sim.stories.trace import Trace
@@ -80,8 +80,8 @@ class RealRun(StackRun, ABC):
         self._operations: trio.Nursery
         self._idle = trio.CancelScope()
 
-    def troubles_of(self, case: Case[OnStack]) -> Troubles:
-        return replace(search_troubles(case), call_seconds=CALL_SECONDS)
+    def settings_of(self, case: Case[OnStack]) -> RunSettings:
+        return replace(search_settings(case), call_seconds=CALL_SECONDS)
 
     @abstractmethod
     def _simulating(self) -> AbstractContextManager[None]:
@@ -116,7 +116,7 @@ class RealRun(StackRun, ABC):
         store = self.stack.log.store
         if gap := workload.storage_jobs.unjudged(store):
             evidence.gaps["unfinished job"] = gap
-        if violation := self.site.violation:  # An explanation follows the jobs that a check names.
+        if violation := self.world.violation:  # An explanation follows the jobs that a check names.
             violation.about(job=[each for each in RANDOM_ID.findall(violation.detail) if each in store.jobs])
 
     # ------------------------------------------------------------------ the stage
@@ -130,11 +130,11 @@ class RealRun(StackRun, ABC):
     async def _follow_timeline(self) -> None:
         """Run the timeline, and hold the tasks of its faults and operations until `recover`."""
         ended = trio.Event()
-        self.site.nursery.start_soon(self._process_events)
+        self.world.nursery.start_soon(self._process_events)
         async with trio.open_nursery() as self._operations, trio.open_nursery() as self._faults:
             self.post(lambda: when_processed(self.kernel.process(self.timeline.run()), ended.set))
             await trio.sleep_forever()
-        self.site.is_calm = True
+        self.world.is_calm = True
         await self._settle()
         self.post(self._settled.succeed)
         await ended.wait()
@@ -147,7 +147,7 @@ class RealRun(StackRun, ABC):
     write_failure = "write failed"
 
     def is_undisturbed(self) -> bool:
-        return not self.site.subject.ops
+        return not self.world.subject.ops
 
     def unready(self) -> str:
         if self.stack.leader is None:
@@ -155,11 +155,11 @@ class RealRun(StackRun, ABC):
         return "a client does not start" if len(self.processes) < self.stack.knobs.clients else ""
 
     def begin_chaos(self) -> None:
-        self.site.origin_ns = self.kernel.now
+        self.world.origin_ns = self.kernel.now
         self._operations.start_soon(self._ask_all)
 
     def begin_fault(self, fault: Fault, position: int | None) -> None:
-        if not self.site.is_over:
+        if not self.world.is_over:
             self._faults.start_soon(self.strike(fault).perform, fault.for_ns, position)
 
     def recover(self) -> ProcessGenerator:
@@ -174,34 +174,34 @@ class RealRun(StackRun, ABC):
         def call(_: object) -> None:
             act()
 
-        self.kernel.after(self.site.now_ns() - self.kernel.now, call)
+        self.kernel.after(self.world.now_ns() - self.kernel.now, call)
         self._idle.cancel()
 
     async def _process_events(self) -> None:
-        site = self.site
+        world = self.world
         renewed_ns = 0
-        while not site.is_over:
-            if site.now_ns() - renewed_ns >= SECOND:
-                renewed_ns = site.now_ns()
-                site.events_max = site.trace.events + site.case.events_max
+        while not world.is_over:
+            if world.now_ns() - renewed_ns >= SECOND:
+                renewed_ns = world.now_ns()
+                world.events_max = world.trace.events + world.case.events_max
             with trio.CancelScope() as self._idle:
                 try:
                     self._process_due_events()
                 except Exception as error:  # noqa: BLE001  # reported as a violation
-                    site.fail(error)
+                    world.fail(error)
                 # Wake up at least once a second, to notice that the run is over.
-                self._idle.deadline = min(self.kernel.peek() / SECOND, site.seconds() + 1)
+                self._idle.deadline = min(self.kernel.peek() / SECOND, world.seconds() + 1)
                 await trio.sleep_forever()
 
     def _process_due_events(self) -> None:
-        site = self.site
-        for _ in range(site.case.events_max):
-            if self.kernel.peek() > site.now_ns():
+        world = self.world
+        for _ in range(world.case.events_max):
+            if self.kernel.peek() > world.now_ns():
                 return
             self.kernel.step()
-            if site.trace.story is not None:
-                site.trace.story.follow(NOTHING)
-        raise Violation("event budget", f"a process never lets time pass at {site.now_ns()} ns")
+            if world.trace.story is not None:
+                world.trace.story.follow(NOTHING)
+        raise Violation("event budget", f"a process never lets time pass at {world.now_ns()} ns")
 
 
 class _AppWorkload(RealWorkload):
@@ -210,7 +210,7 @@ class _AppWorkload(RealWorkload):
 
     def __init__(self, run: RealRun) -> None:
         self._run = run
-        self.storage_jobs = StorageJobs(run.site)
+        self.storage_jobs = StorageJobs(run.world)
 
     def begin_recovery(self) -> None:
         self.storage_jobs.begin_recovery()
@@ -259,7 +259,7 @@ class _AppWorkload(RealWorkload):
 
 class _AppHandle(SimulatedCluster):
     def __init__(self, run: RealRun) -> None:
-        super().__init__(run.site.case, run.kernel, run.site.trace.story)
+        super().__init__(run.world.case, run.kernel, run.world.trace.story)
         self._run = run
 
     @property
@@ -269,7 +269,7 @@ class _AppHandle(SimulatedCluster):
 
     @property
     def is_calm(self) -> bool:
-        return self._run.site.is_calm
+        return self._run.world.is_calm
 
     @property
     def machine(self) -> NoReturn:

@@ -91,7 +91,7 @@ class Explorer:
     def confirm(self, suspect: Suspect) -> Script[None]:
         """Add a finding if the suspect's trial is unexplained each time. This needs a story."""
         topic, disturbance, _ = suspect
-        story = self.run.site.trace.story
+        story = self.run.world.trace.story
         assert story is not None
         oracle = yield from self._oracle_of(topic)
         if len(topic) > 1:  # The first overlap opens a second connection, so its timing is unusual.

@@ -157,7 +157,7 @@ class Runs:
                 run = self.cluster.stage
                 assert isinstance(run, ProgramRun)
                 yield from script(Explorer(run, plan, tally, habits))
-                run.site.end()
+                run.world.end()
 
         ExploringOracle.__name__ = "Races"  # The message of an error shows this name to the user.
         return Simulation(self._programs, ExploringOracle)

@@ -30,8 +30,8 @@ class State:
         self.logs = {
             each: ChangeLog(each, f"{each.process.name}." if len(bridges) > 1 else "") for each in bridges
         }
-        self._names = [*stack.hosts, *stack.hosts_of_clients]
-        self._wall_ms = stack.computers[self._names[0]].clock.wall_ms(stack.site.now_ns())
+        self._names = [*stack.hosts, *stack.processes_of_clients]
+        self._wall_ms = stack.computers[self._names[0]].clock.wall_ms(stack.world.now_ns())
         self._old_jobs: set[str] = set()
         self._restorers: list[Callable[[], None]] = []
         self._files: dict[tuple[str, str], bytes] = {}
@@ -49,7 +49,7 @@ class State:
             log.undo()
         for restore in self._restorers:
             restore()
-        now_ns = self._stack.site.now_ns()
+        now_ns = self._stack.world.now_ns()
         self._old_jobs = {*self._jobs()}
         for name in self._names:
             clock = self._stack.computers[name].clock
@@ -85,7 +85,7 @@ class State:
             for path, content in self._stack.processes[name].files.image().items():
                 if content:  # The overlay marks its paths with empty entries.
                     yield (name, posixpath.join(self._stack.installation.data_dir, path)), content
-            databases = sorted((self._stack.site.scratch / name / "databases").rglob("*"))
+            databases = sorted((self._stack.world.scratch / name / "databases").rglob("*"))
             yield (
                 (name, "an SQLite database"),
                 b"".join(each.read_bytes() for each in databases if each.is_file()),

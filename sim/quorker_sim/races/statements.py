@@ -86,15 +86,15 @@ class StatementWatch:
         else:
             shape, footprint = self._writes.get(session, ("", Footprint()))
         client = session.client
-        site = session.client.site
+        world = session.client.world
         spot = Spot(ANY_CLIENT if client.is_client else client.name, step, shape)
-        event = 0 if site.trace.story is None else len(site.trace.story.events)
+        event = 0 if world.trace.story is None else len(world.trace.story.events)
         line = session.connection.other.line
         name = (self._host, str(session))
-        began_ns = self._began_ns.setdefault(session, site.now_ns())
+        began_ns = self._began_ns.setdefault(session, world.now_ns())
         rows = blake2b()
         session.on_row = rows.update
-        self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), began_ns, event, rows))
+        self._on_step(SqlStep(spot, footprint, line, client.name, name, world.now_ns(), began_ns, event, rows))
 
     def _follow_statement(self, session: SqlSession) -> tuple[str, Footprint]:
         shape, words = _read("\n".join(dict.fromkeys(call.statement.sql for call in session.calls())))

@@ -122,7 +122,7 @@ async def take_backup(stack: Stack, client: Client) -> TakenBackup:
 
     saved = await back_up(client, receive, lambda _: None, stale=False)
     backup = TakenBackup(bytes(content), saved.log_index, acknowledged)
-    contents = restore_history(open_bytes(backup.content), stack.site.scratch / "backup")
+    contents = restore_history(open_bytes(backup.content), stack.world.scratch / "backup")
     if contents.store.applied_index != backup.index or (contents.missing and not saved.missing):
         problem = (
             f"a backup claims to reach entry {backup.index} and to lack {saved.missing} history records, "
@@ -143,10 +143,10 @@ def restore_cluster(
     stack: Stack, backup: TakenBackup, position_of: Callable[[JobStore], restore.Position]
 ) -> None:
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
-    site = stack.site
+    world = stack.world
     members = [*stack.members]
     addresses = {name.number: address_of(name.number) for name in members}
-    for node in site.case.nodes:
+    for node in world.case.nodes:
         stack.retire(member_id(node))
     for node in addresses:
         source = open_bytes(backup.content)
@@ -155,27 +155,27 @@ def restore_cluster(
         computer = stack.computers[member_id(node)]
         stack.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
-            if is_paused := site.troubles.tests_backups and site.case.seed % 3 == 0:
+            if is_paused := world.settings.tests_backups and world.case.seed % 3 == 0:
                 restore.pause_all(store)
             source.begin_anew(position_of(store))
             _check_founder(open_bytes(backup.content).store, store, is_paused=is_paused)
             stack.begin_log(JobStore.restore(store.snapshot().chunks()), members)
-            restore_history(source, site.scratch / computer.name / FILE)
+            restore_history(source, world.scratch / computer.name / FILE)
         else:
             store = restore.placeholder_for(store)
         identity = Identity(cluster_id_of(origin.cluster), node, restore_epoch=store.epoch)
         settings = StorageSettings(
-            site.case.disk.segment_bytes,
+            world.case.disk.segment_bytes,
             reserve_bytes=0,
             low_bytes=0,
             level=store.level,
             supports=store.level,
         )
-        process = Process(site, computer)
+        process = Process(world, computer)
         with running_on(process.machine):
             write_first_state(DATA_DIR, identity, addresses, store, settings)
         process.kill("is restored, and loses power")
-    site.note("cluster restored again" if site.sometimes["cluster restored"] else "cluster restored")
+    world.note("cluster restored again" if world.sometimes["cluster restored"] else "cluster restored")
     stack.leases.on_restored(stack.log.store)
     stack.workload.on_restored(backup)
     stack.start(*members)

@@ -43,13 +43,13 @@ def cancellable[T](
         return start
 
     def on_cancel(moment: int, waiting: object) -> None:
-        process.on_trouble(Trouble.CANCELLED)
+        process.on_disruption(Trouble.CANCELLED)
         before()
-        process.site.note("fault client-cancel")
+        process.world.note("fault client-cancel")
         words = f"cancels a call at the {'start' if moment % 2 else 'end'} of its wait {(moment + 1) // 2}"
         process.tell(f"{words}, in {place}" if (place := place_of(waiting)) else words)
 
-    on_moment = partial(process.on_moment, process.site.now_ns())
+    on_moment = partial(process.on_moment, process.world.now_ns())
     return partial(cancelled_at, moments[-1], start, partial(on_cancel, moments[-1]), on_moment)
 
 

@@ -31,7 +31,7 @@ from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.stack_engine.history_disk import HistoryDisk
 from quorker_sim.stack_engine.lessons import Lessons
-from quorker_sim.stack_engine.troubles import NO_TROUBLES, Troubles
+from quorker_sim.stack_engine.run_settings import OF_PRODUCTION, RunSettings
 from quorker_sim.stack_engine.wiretap import Description, Wiretap
 from quorker_sim.stories.events import ENDS, NOTHING, EventData, EventKind, Note
 from quorker_sim.stories.trace import Trace, What
@@ -62,15 +62,15 @@ FAST_NETWORK: Final = NetworkKnobs("exponential", 100 * US)  # in the `fast_peri
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
-class Site:
+class StackWorld:
     """Holds what all computers of a run share: true time, the network, the trace and the
     verdict."""
 
     def __init__(
-        self, case: Case[OnStack], trace: Trace, clock: trio.abc.Clock, troubles: Troubles = NO_TROUBLES
+        self, case: Case[OnStack], trace: Trace, clock: trio.abc.Clock, troubles: RunSettings = OF_PRODUCTION
     ) -> None:
         self.case = case
-        self.troubles = troubles
+        self.settings = troubles
         self.subject = case.subject
         self.trace = trace
         self.clock = clock
@@ -128,7 +128,7 @@ class Site:
         does not hold. It prints "{what}, because {because}." Only the first reason for each `what`
         is kept, and it may have tagged names.
 
-            site.leave_unchecked("T3 (holders never overlap)", "the clock of a worker is 20 % slow")
+            world.leave_unchecked("T3 (holders never overlap)", "the clock of a worker is 20 % slow")
         """
         self.unchecked.setdefault(what, because)
 
@@ -257,26 +257,26 @@ class Process:
     reaches the network or the disk of the next process.
     """
 
-    def __init__(self, site: Site, computer: Computer) -> None:
+    def __init__(self, world: StackWorld, computer: Computer) -> None:
         computer.starts += 1
-        self.site = site
+        self.world = world
         self.computer = computer
         self.name = computer.name
         self.start_number = computer.starts
         self.session_name = str(computer.name)
-        self.draw = Random(key(site.case.seed, "devices", self.name, computer.starts))
+        self.draw = Random(key(world.case.seed, "devices", self.name, computer.starts))
         self.is_dead = self.has_disk_error = self.has_opened = False
         self.stopping = trio.Event()
         self.restart_seconds: float | None = None  # the delay of its restart; None for no restart
         self.resumed_at = -math.inf
         self.stopped_at = math.inf
-        self.began_at = site.seconds()
+        self.began_at = world.seconds()
         self.ended_at = math.inf
         self.at_end: list[Callable[[], None]] = []
         self.sockets: list[Socket] = []
         self.files = Directory(computer.image)
         self.files.before = self._before_file_call
-        self.history = HistoryDisk(site.scratch / self.name)
+        self.history = HistoryDisk(world.scratch / self.name)
         if computer.is_disk_full:
             self.notice_disk_space()
         self._is_in_thread = False
@@ -286,7 +286,7 @@ class Process:
         self.dropped_connections = 0  # how many of them were dropped without a reset
         self.held_back: list[tuple[Socket, bytes, Sequence[Sent]]] | None = None  # during a slow sync
         self.on_io: Callable[[], None] = lambda: None
-        self.on_trouble: Callable[[Trouble], None] = lambda _: None
+        self.on_disruption: Callable[[Trouble], None] = lambda _: None
         self.on_moment: Callable[[int, int], None] = lambda _called_ns, _moment: None  # of a cancellable call
         self.before_call: dict[str, Callable[[], None]] = {}  # runs once before the named file operation
         self._last_disk_call = trio.Event()
@@ -311,7 +311,7 @@ class Process:
     def is_ahead(self) -> bool:
         """Return whether the story must wait for the end of a sync before it tells what the process
         has committed. That of a test case never waits, because it explains what the oracles saw."""
-        return self.is_syncing and not self.site.troubles.takes_shortcuts
+        return self.is_syncing and not self.world.settings.takes_shortcuts
 
     @property
     def has_slow_disk(self) -> bool:
@@ -330,7 +330,7 @@ class Process:
     def tell(self, what: str | Note) -> None:
         """Add an operation to the run's story (its list of events), unless the process is dead."""
         if not self.is_dead:
-            self.site.tell(self.name, EventKind.OPERATION, what)
+            self.world.tell(self.name, EventKind.OPERATION, what)
 
     def start(self, main: Callable[[Process], Awaitable[None]]) -> None:
         async def run_and_end() -> None:
@@ -341,7 +341,7 @@ class Process:
                     raise
             self.kill(ENDS)
 
-        self.site.tell(self.name, EventKind.START, "starts", term=0)
+        self.world.tell(self.name, EventKind.START, "starts", term=0)
         self.spawn(run_and_end)
 
     def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -353,7 +353,7 @@ class Process:
                     self.at_end.append(scope.cancel)
                     await work()
 
-        self.site.nursery.start_soon(run)
+        self.world.nursery.start_soon(run)
 
     @contextmanager
     def judging(self, **about: Unpack[About]) -> Generator[None]:
@@ -364,48 +364,48 @@ class Process:
         except Exception as error:  # noqa: BLE001  # reported as a violation
             if not self.is_dead:
                 violation = violation_of(error)
-                if violation.oracle == "exception" and not self.site.subject.has_users_code:
+                if violation.oracle == "exception" and not self.world.subject.has_users_code:
                     violation.about(who=self.name)
-                self.site.fail(violation.about(**about) if about else violation)
+                self.world.fail(violation.about(**about) if about else violation)
 
     def stop(self, restart_seconds: float) -> None:
         """Ask the process to shut down, as SIGTERM does."""
         self.restart_seconds = restart_seconds
-        self.stopped_at = min(self.stopped_at, self.site.seconds())
-        self.on_trouble(Trouble.SHUT_DOWN)
+        self.stopped_at = min(self.stopped_at, self.world.seconds())
+        self.on_disruption(Trouble.SHUT_DOWN)
         self.stopping.set()
 
     def freeze(self) -> None:
         self.is_paused = True
         if not self.is_dead:
-            self.site.tell(self.name, EventKind.PAUSE, "is frozen")
-            self.site.frozen.update(self.family)
+            self.world.tell(self.name, EventKind.PAUSE, "is frozen")
+            self.world.frozen.update(self.family)
 
     def resume(self) -> None:
         self.is_paused = False
-        if self in self.site.frozen:
+        if self in self.world.frozen:
             self._thaw()
             if not self.is_dead:
-                self.site.tell(self.name, EventKind.RESUME, "resumes")
+                self.world.tell(self.name, EventKind.RESUME, "resumes")
 
     def _thaw(self) -> None:
-        self.site.frozen.difference_update(self.family)
+        self.world.frozen.difference_update(self.family)
         held_back = self.held_back or []
         self.held_back = None
         for socket, data, sent in held_back:
             if not (data and self.is_dead):
                 socket.arrive(data, sent)
-        self.resumed_at = self.site.seconds()
+        self.resumed_at = self.world.seconds()
         # Keep trio busy for one iteration of its loop, so that the process resumes before the
         # clock jumps ahead.
-        self.site.nursery.start_soon(trio.lowlevel.checkpoint)
+        self.world.nursery.start_soon(trio.lowlevel.checkpoint)
 
     def kill(self, how: str | Note = "loses power") -> None:
         """End the process at once. Each unsynced disk sector keeps its old content or any content
         written since."""
         if self.is_dead:
             return
-        self.ended_at = self.site.seconds()
+        self.ended_at = self.world.seconds()
         self.is_dead = True
         self._tell_end(how)
         self.computer.image = self._image_after_crash()
@@ -416,7 +416,7 @@ class Process:
         return self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
 
     def _tell_end(self, how: str | Note) -> None:
-        self.site.tell(self.name, EventKind.CRASH, how)
+        self.world.tell(self.name, EventKind.CRASH, how)
 
     def _release(self) -> None:
         """Close the connections of a dead process, and cancel its tasks."""
@@ -432,21 +432,21 @@ class Process:
 
     def network_latency(self) -> float:
         """Draw the seconds that a packet takes. A fast period ends the delay of all packets."""
-        site = self.site
-        seconds = self.latency(site.case.network)
-        if not site.subject.fast_periods:
+        world = self.world
+        seconds = self.latency(world.case.network)
+        if not world.subject.fast_periods:
             return seconds
-        until_fast_ns = SECOND // 2 - (site.now_ns() - site.origin_ns) % SECOND
+        until_fast_ns = SECOND // 2 - (world.now_ns() - world.origin_ns) % SECOND
         return min(seconds, max(until_fast_ns, 0) / SECOND + self.latency(FAST_NETWORK))
 
     def lost_seconds(self, link: Link) -> float:
         """Draw how long TCP needs to repeat a packet on a lossy link. It doubles its timeout."""
-        site = self.site
+        world = self.world
         seconds = 0.0
-        if link in site.losses:
-            timeout = REPEAT_SECONDS + 2 * site.delays.get(link, (0, 0))[0]
+        if link in world.losses:
+            timeout = REPEAT_SECONDS + 2 * world.delays.get(link, (0, 0))[0]
             while (
-                any(self.draw.random() < share for share in site.losses[link])
+                any(self.draw.random() < share for share in world.losses[link])
                 and seconds < REPEAT_SECONDS_MAX
             ):
                 seconds += timeout
@@ -464,10 +464,10 @@ class Process:
 
     def _fail_snapshot(self) -> None:
         """Let some snapshots that are saved or received find no space, or lose their connection."""
-        chance = self.site.subject.machine.snapshot_failure_ppm / MILLION / WRITES_OF_SNAPSHOT
-        if not chance or self.site.is_calm or self.draw.random() >= chance:
+        chance = self.world.subject.machine.snapshot_failure_ppm / MILLION / WRITES_OF_SNAPSHOT
+        if not chance or self.world.is_calm or self.draw.random() >= chance:
             return
-        self.site.note("snapshot failed")
+        self.world.note("snapshot failed")
         if self.draw.random() < 1 / 2:
             raise DiskFull("no space is left for a snapshot")
         self.broken_connections += 1
@@ -477,31 +477,31 @@ class Process:
     # ------------------------------------------------------------------ what the real code calls
 
     def _monotonic_ns(self) -> int:
-        if (now := self.site.seconds()) != self._read_at:
+        if (now := self.world.seconds()) != self._read_at:
             self._read_at = now
-            self._reading_ns = (UPTIME_MS + self.computer.clock.monotonic_ms(self.site.now_ns())) * MS
+            self._reading_ns = (UPTIME_MS + self.computer.clock.monotonic_ms(self.world.now_ns())) * MS
         return self._reading_ns
 
     def monotonic(self) -> float:
-        return self.site.seconds()  # true time, because the worker sleeps on trio's only clock
+        return self.world.seconds()  # true time, because the worker sleeps on trio's only clock
 
     def perf_counter(self) -> float:
-        return self.site.seconds()
+        return self.world.seconds()
 
     def time_ns(self) -> int:
-        return self.computer.clock.wall_ms(self.site.now_ns()) * MS
+        return self.computer.clock.wall_ms(self.world.now_ns()) * MS
 
     def listen(self, port: int) -> list[Port]:
         listener = Port(self)
         if not self.is_dead:
-            self.site.listeners[port] = listener
+            self.world.listeners[port] = listener
         return [listener]
 
     async def dial(self, port: int) -> Socket:
         await trio.sleep(self.network_latency())
-        if not self.site.troubles.takes_shortcuts:
+        if not self.world.settings.takes_shortcuts:
             await self._reach(port)
-        while (listener := self.site.listeners.get(port)) and listener.process.computer.is_silent:  # noqa: ASYNC110
+        while (listener := self.world.listeners.get(port)) and listener.process.computer.is_silent:  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
         if listener is None or listener.is_closed or listener.process.is_dead or self.is_dead:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
@@ -510,19 +510,19 @@ class Process:
         near.other = far
         far.other = near
         listener.backlog.send_nowait(far)
-        self.on_trouble(Trouble.RECONNECTED)
+        self.on_disruption(Trouble.RECONNECTED)
         return near
 
     async def _reach(self, port: int) -> None:
         """Wait for TCP's handshake, which needs both directions. After a power cut, a machine
         answers before its member listens."""
-        site = self.site
+        world = self.world
         was_down = False
         for link in ((self.name, member_id(port)), (member_id(port), self.name)):
-            while site.cuts[link]:
-                was_down = port not in site.listeners or site.listeners[port].process.is_dead
+            while world.cuts[link]:
+                was_down = port not in world.listeners or world.listeners[port].process.is_dead
                 await trio.sleep(RETRANSMIT_SECONDS)
-            await trio.sleep(site.delays.get(link, (0, 0))[0] + self.lost_seconds(link))
+            await trio.sleep(world.delays.get(link, (0, 0))[0] + self.lost_seconds(link))
         if was_down:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
 
@@ -544,7 +544,7 @@ class Process:
         with trio.CancelScope(shield=True):
             await self._wait_for_disk()
         result = call()
-        if self.site.slow_readers[self.name]:
+        if self.world.slow_readers[self.name]:
             await trio.sleep(SLOW_READ_SECONDS)
         return result
 
@@ -571,10 +571,10 @@ class Process:
             deliver(self._call_in_thread(call))
         else:
             self._last_disk_call = trio.Event()
-            self.site.nursery.start_soon(call_late, earlier, self._last_disk_call)
+            self.world.nursery.start_soon(call_late, earlier, self._last_disk_call)
 
     async def _wait_for_disk(self) -> None:
-        await trio.sleep(self.latency(self.site.case.disk) * self.computer.disk_slowness)
+        await trio.sleep(self.latency(self.world.case.disk) * self.computer.disk_slowness)
         while self.computer.is_disk_stalled and not self.is_dead:  # noqa: ASYNC110  # a rare case
             await trio.sleep(STALL_POLL_SECONDS)
 
@@ -604,7 +604,7 @@ class Socket(trio.abc.Stream):
     def __init__(self, process: Process) -> None:
         self.process = process
         self.other: Socket
-        self._site = process.site
+        self._world = process.world
         self._inbox = deque[tuple[float, bytes, Sequence[Sent]]]()  # arrival time, bytes, messages
         self._wiretap: Wiretap | None = None
         self._waiting = trio.CancelScope()  # The receiver waits in it until the next arrival.
@@ -620,7 +620,7 @@ class Socket(trio.abc.Stream):
             self._waiting.cancel()
             if self.process.computer.is_silent:
                 self.process.computer.half_open.append(self)
-                while self._inbox and self._inbox[0][0] <= self._site.seconds():
+                while self._inbox and self._inbox[0][0] <= self._world.seconds():
                     self._inbox.popleft()  # TCP has acknowledged these bytes, so nobody repeats them.
             else:
                 self.other.arrive(b"", ())
@@ -629,7 +629,7 @@ class Socket(trio.abc.Stream):
         """Lose all that has not arrived at this end yet, even the end of the connection."""
         self.is_dropped = True
         self.process.dropped_connections += 1
-        self._inbox = deque(takewhile(lambda each: each[0] <= self._site.seconds(), self._inbox))
+        self._inbox = deque(takewhile(lambda each: each[0] <= self._world.seconds(), self._inbox))
 
     def reset_if_addressed(self) -> None:
         """End a connection that a `silent-crash` left open, if the computer runs again and the peer
@@ -645,12 +645,12 @@ class Socket(trio.abc.Stream):
         if (held_back := self.other.process.held_back) is not None:
             held_back.append((self, data, sent))
             return
-        site = self._site
-        delay, per_byte = site.delays.get((self.other.process.name, self.process.name), (0, 0))
+        world = self._world
+        delay, per_byte = world.delays.get((self.other.process.name, self.process.name), (0, 0))
         was_empty = not self._inbox
-        self._busy_until = max(self._busy_until, site.seconds())
+        self._busy_until = max(self._busy_until, world.seconds())
         delay += self.process.network_latency()
-        if site.losses:  # Later bytes wait behind these.
+        if world.losses:  # Later bytes wait behind these.
             delay += self.process.lost_seconds((self.other.process.name, self.process.name))
         while per_byte and len(data) > PACKET_BYTES:
             self._busy_until += per_byte * PACKET_BYTES
@@ -665,13 +665,13 @@ class Socket(trio.abc.Stream):
 
     @property
     def _seconds_per_byte(self) -> float:
-        return self._site.delays.get((self.other.process.name, self.process.name), (0, 0))[1]
+        return self._world.delays.get((self.other.process.name, self.process.name), (0, 0))[1]
 
     @property
     def backlog_bytes(self) -> int:
         """Return how many bytes for this end have yet to cross a narrow link."""
         per_byte = self._seconds_per_byte
-        return max(0, round((self._busy_until - self._site.seconds()) / per_byte)) if per_byte else 0
+        return max(0, round((self._busy_until - self._world.seconds()) / per_byte)) if per_byte else 0
 
     def encode(self, data: bytes) -> bytes:
         return data
@@ -679,30 +679,30 @@ class Socket(trio.abc.Stream):
     def write_some(self, data: bytes) -> int:
         if self.is_closed:
             raise ConnectionLost("connection reset")
-        site = self._site
+        world = self._world
         process = self.process
         process.on_io()
         if process.draw.random() < PARTIAL_WRITES:
             data = data[: process.draw.randint(0, len(data))]
-        if site.delays and self.other._seconds_per_byte:
+        if world.delays and self.other._seconds_per_byte:
             data = data[: max(0, SEND_BUFFER_BYTES - self.other.backlog_bytes)]
         if data:
-            site.trace.record(site.now_ns(), What.DELIVERED, 0, len(data), crc32(data))
+            world.trace.record(world.now_ns(), What.DELIVERED, 0, len(data), crc32(data))
             self.other.arrive(bytes(data), self._tell_sent(data))
-        if site.trace.events > site.events_max:
-            site.fail(budget_spent(f"{site.case.events_max} packets by {site.now_ns()} ns"))
+        if world.trace.events > world.events_max:
+            world.fail(budget_spent(f"{world.case.events_max} packets by {world.now_ns()} ns"))
         return len(data)
 
     def _tell_sent(self, data: bytes) -> Sequence[Sent]:
         """Add the messages in `data` to the run's story (its list of events), if one is
         recorded."""
-        if self._site.trace.story is None:
+        if self._world.trace.story is None:
             return ()
         lane = self.process.name
         to = self.other.process.name
         self._wiretap = self._wiretap or Wiretap(to)
         return [
-            (self._site.tell(lane, EventKind.SEND, message, to=to, **details), (message, details))
+            (self._world.tell(lane, EventKind.SEND, message, to=to, **details), (message, details))
             for message, details in self._wiretap.describe(bytes(data))
         ]
 
@@ -719,19 +719,19 @@ class Socket(trio.abc.Stream):
             _, data, messages = self._inbox.popleft()
             for sent, (message, details) in messages:
                 arrival = message.arriving_from(source)
-                self._site.tell(self.process.name, EventKind.DELIVER, arrival, sent, sent=sent, **details)
+                self._world.tell(self.process.name, EventKind.DELIVER, arrival, sent, sent=sent, **details)
             received += data
         return received
 
     def _is_readable(self) -> bool:
-        is_cut = self.is_closed or self._site.cuts[self.other.process.name, self.process.name]
-        return not is_cut and bool(self._inbox) and self._inbox[0][0] <= self._site.seconds()
+        is_cut = self.is_closed or self._world.cuts[self.other.process.name, self.process.name]
+        return not is_cut and bool(self._inbox) and self._inbox[0][0] <= self._world.seconds()
 
     async def receive(self) -> bytes:
         while not self._is_readable():
             if self.is_closed:
                 raise ConnectionLost("connection reset")
-            now = self._site.seconds()
+            now = self._world.seconds()
             due = self._inbox[0][0] if self._inbox else math.inf
             with trio.CancelScope(deadline=due if due > now else now + RETRANSMIT_SECONDS) as self._waiting:
                 await trio.sleep_forever()

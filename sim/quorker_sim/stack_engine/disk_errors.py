@@ -11,16 +11,16 @@ OPERATIONS: Final = {FaultKind.FSYNC_ERROR: "fdatasync", FaultKind.FILE_ERROR: "
 
 
 def fail_next(process: Process, kind: FaultKind) -> None:
-    site = process.site
+    world = process.world
     is_sync = kind is FaultKind.FSYNC_ERROR
 
     def fail() -> None:
-        if not site.is_calm:
+        if not world.is_calm:
             process.has_disk_error = True
             process.restart_seconds = RESTART_SECONDS
-            site.note("fsync failed" if is_sync else "write failed")
-            if is_sync and site.subject.disk_trial:
-                site.note("fsync of a file failed")
+            world.note("fsync failed" if is_sync else "write failed")
+            if is_sync and world.subject.disk_trial:
+                world.note("fsync of a file failed")
             raise OSError(errno.EIO, "Input/output error")
 
     process.before_call[OPERATIONS[kind]] = fail

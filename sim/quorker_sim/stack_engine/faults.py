@@ -52,47 +52,47 @@ class Strike:
 
     def __init__(self, stack: Stack, fault: Fault) -> None:
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._members = stack.members
         self._fault = fault
         self._node_words = MEMBERS
-        self._draw = draws_of(fault, self._site.case.seed)
+        self._draw = draws_of(fault, self._world.case.seed)
         self._undo = ExitStack()
         self._untold: Callable[[], object] = ignore
 
     async def perform(self, length_ns: int, position: int | None = None) -> None:
         """Start the fault at its time, and end it after its duration or when cancelled. `length_ns`
         is the time until the first of the two, and `position` the fault's place in the plan."""
-        site = self._site
+        world = self._world
         fault = self._fault
         self._length_ns = length_ns
         await trio.sleep_until(fault.at_ns / SECOND)
-        if site.troubles.aims_at_writes and any(op.at_ns == fault.at_ns for op in site.subject.ops):
+        if world.settings.aims_at_writes and any(op.at_ns == fault.at_ns for op in world.subject.ops):
             await self._wait_for_write()
-        if site.subject.disk_trial and any(
-            each.kind is K.CRASH and each.at_ns + each.for_ns == fault.at_ns for each in site.case.plan
+        if world.subject.disk_trial and any(
+            each.kind is K.CRASH and each.at_ns + each.for_ns == fault.at_ns for each in world.case.plan
         ):
             await self._wait_for_transfer()
         name = self._target()
         if name == NO_HOLDER:
             start, details = self._words(name)
-            site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, missed=1, **details)
+            world.tell(NEMESIS, EventKind.FAULT, start, NOTHING, missed=1, **details)
         if name not in self._stack.processes:  # a member can be added before it starts
             return
         self._process = self._stack.processes[name]
         misses = self._misses()
         if not misses:
             self._count(name, position)
-        self._untold = partial(self._tell_start, name, site.now_ns(), misses=misses)
+        self._untold = partial(self._tell_start, name, world.now_ns(), misses=misses)
         if misses or fault.kind not in WAITING_FOR_SYNC:
             self._announce()
         if misses and fault.kind in HARMFUL:
             return
-        if misses and site.subject.skips_missed_faults:
+        if misses and world.subject.skips_missed_faults:
             return  # The end of a crash would restart a process that another fault keeps down.
         target = frozenset(self._pair()) if fault.kind in OF_PAIRS else fault.kind is K.POWER_CUT or name
         with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
-            ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
+            ending.callback(world.overlaps.begin(fault.kind, target, self._undo.close))
             self._undo.callback(self._tell_end)
             await self._ways()[fault.kind]()
             await trio.sleep_forever()
@@ -105,15 +105,15 @@ class Strike:
 
     def _tell_start(self, name: ProcessId, due_ns: int, *, misses: bool) -> None:
         """A crash that waits for a sync is told when it strikes, with the time that remains."""
-        site = self._site
-        self._length_ns = max(0, self._length_ns - (site.now_ns() - due_ns))
+        world = self._world
+        self._length_ns = max(0, self._length_ns - (world.now_ns() - due_ns))
         start, details = self._words(name)
         missed = {"missed": 1} if misses else {}
-        self._began = site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, **details | missed)
+        self._began = world.tell(NEMESIS, EventKind.FAULT, start, NOTHING, **details | missed)
         self._end_text = start.end_text
 
     def _tell_end(self) -> None:
-        self._site.tell(NEMESIS, EventKind.FAULT_END, self._end_text, self._began, began=self._began)
+        self._world.tell(NEMESIS, EventKind.FAULT_END, self._end_text, self._began, began=self._began)
 
     def _ways(self) -> dict[FaultKind, Callable[[], Awaitable[None]]]:
         """Return the method that starts each kind of fault."""
@@ -140,10 +140,10 @@ class Strike:
         }  # fmt: skip
 
     def _count(self, name: ProcessId, position: int | None) -> None:
-        self._site.begun.add(position)
+        self._world.begun.add(position)
         if self._fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
-            self._site.note(f"fault {self._fault.kind}")
-            self._site.struck.add(name)
+            self._world.note(f"fault {self._fault.kind}")
+            self._world.struck.add(name)
             self._stack.conditions.on_strike(name, self._fault.kind)
             self._stack.leases.situations.on_fault(self._fault.kind, self._process)
 
@@ -151,7 +151,7 @@ class Strike:
         """Return whether the fault needs a process that is down, links a node to itself, or would
         harm more data than the cluster can lose."""
         if self._fault.kind is K.WIPE:  # A workload may wipe several disks in turn.
-            return any(f"fault {kind}" in self._site.sometimes for kind in HARMFUL - {K.WIPE})
+            return any(f"fault {kind}" in self._world.sometimes for kind in HARMFUL - {K.WIPE})
         if self._fault.kind in HARMFUL:
             is_down = self._fault.kind is K.DIVERGE and self._process.name not in self._stack.nodes
             harms = (each.harm for each in self._stack.computers.values())
@@ -175,12 +175,12 @@ class Strike:
         with trio.move_on_after(TRANSFER_WAIT_SECONDS):
             while not any(map(is_receiving, stack.nodes.values())):  # noqa: ASYNC110  # There is no event.
                 await trio.sleep(TRANSFER_POLL_SECONDS)
-            self._site.note("snapshot interrupted")
+            self._world.note("snapshot interrupted")
 
     def _words(self, name: ProcessId) -> tuple[FaultStart, dict[str, Any]]:
         """Return the data and the details of the event with which the fault begins."""
         fault = replace(self._fault, for_ns=self._length_ns)
-        nodes = self._site.case.nodes
+        nodes = self._world.case.nodes
         start = describe_fault(fault, name, peer_of(fault, len(nodes)), nodes, self._node_words)
         is_member = fault.kind not in OF_NO_MEMBER and name in self._stack.members
         return start, {"node": name.number if is_member else 0, **start.details(fault.for_ns)}
@@ -188,7 +188,7 @@ class Strike:
     def _target(self) -> ProcessId:
         fault = self._fault
         leader = self._stack.leader
-        hosts = self._stack.hosts_of_clients
+        hosts = self._stack.processes_of_clients
         if fault.target is Target.HOLDER:
             holder = self._stack.leases.beliefs.job_holder()
             return hosts[holder - 1] if holder else ProcessId(NO_HOLDER)
@@ -198,7 +198,7 @@ class Strike:
         if leader is not None and fault.target is Target.LEADER:
             return member_id(leader.node_id)
         if fault.target is Target.LEADER and fault.kind not in OF_NO_MEMBER:
-            self._site.note("no leader to strike")
+            self._world.note("no leader to strike")
         if leader is not None and fault.target is Target.FOLLOWER and leader.node_id == fault.node:
             return other
         return member_id(fault.node) if member_id(fault.node) in self._members else other
@@ -267,7 +267,7 @@ class Strike:
         def put_back() -> None:
             stack.processes[computer.name].restart_seconds = self._length_ns / SECOND
             stack.kill(computer.name)
-            copy.put_on(self._site, computer)
+            copy.put_on(self._world, computer)
             computer.rejoins = self._fault.amount != UNNOTICED
             computer.harm.is_unnoticed = not computer.rejoins
             computer.harm.must_rejoin = computer.rejoins or self._known_start() > starts
@@ -302,7 +302,7 @@ class Strike:
     async def pause(self) -> None:
         def end() -> None:
             if was_alive and self._process.is_dead:
-                self._site.note(PAUSE_ENDED)
+                self._world.note(PAUSE_ENDED)
             self._process.resume()
 
         was_alive = not self._process.is_dead
@@ -339,7 +339,7 @@ class Strike:
     async def disk_stall(self) -> None:
         """Delay the disk calls in threads, and freeze a process that syncs in its event loop."""
         computer = self._process.computer
-        computer.stall_ends_at = self._site.seconds() + self._length_ns / SECOND
+        computer.stall_ends_at = self._world.seconds() + self._length_ns / SECOND
         self._undo.callback(setattr, computer, "stall_ends_at", 0.0)
 
     async def file_full(self) -> None:
@@ -359,7 +359,7 @@ class Strike:
     # ------------------------------------------------------------------ clocks
 
     async def clock_rate(self) -> None:
-        self._process.computer.clock.set_rate(self._site.now_ns(), self._fault.amount)
+        self._process.computer.clock.set_rate(self._world.now_ns(), self._fault.amount)
 
     async def wall_jump(self) -> None:
         self._process.computer.clock.jump_wall(self._fault.amount)
@@ -386,7 +386,7 @@ class Strike:
 
     async def wall_slew(self) -> None:
         clock = self._process.computer.clock
-        now_ns = self._site.now_ns
+        now_ns = self._world.now_ns
         clock.set_wall_rate(
             now_ns(), STOPPED_PPM if self._fault.kind is K.WALL_FREEZE else self._fault.amount
         )
@@ -478,18 +478,18 @@ class Strike:
 
     async def _cut(self, links: list[Link]) -> None:
         """Hold back all bytes on these links until cancelled."""
-        self._site.cuts.update(links)
+        self._world.cuts.update(links)
         try:
             await trio.sleep_forever()
         finally:
-            self._site.cuts.subtract(links)
+            self._world.cuts.subtract(links)
 
     def _slow_down(self, link: Link, seconds: float, seconds_per_byte: float) -> None:
-        self._site.delays[link] = seconds, seconds_per_byte
-        self._undo.callback(self._site.delays.pop, link, None)
+        self._world.delays[link] = seconds, seconds_per_byte
+        self._undo.callback(self._world.delays.pop, link, None)
 
     def _clients(self) -> list[ProcessId]:
-        nodes = [*map(member_id, self._site.case.nodes)]
+        nodes = [*map(member_id, self._world.case.nodes)]
         return [name for name in self._stack.computers if name not in (*nodes, *self._members)]
 
     def _pair(self) -> Link:
@@ -502,7 +502,7 @@ class Strike:
         return [link for link in permutations(self._members, 2) if name in link]
 
     def _across(self) -> list[Link]:
-        pairs = links_across(self._fault.amount, self._site.case.nodes)
+        pairs = links_across(self._fault.amount, self._world.case.nodes)
         return [(member_id(one), member_id(other)) for one, other in pairs]
 
 

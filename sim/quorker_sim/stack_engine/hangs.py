@@ -15,7 +15,7 @@ from trio.lowlevel import Task
 
 from quorker_sim.cases.faults import DURATION_MAX_NS
 from quorker_sim.cluster.cases.long_work import waiting_ns
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.world.stuck import RUNTIMES
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
@@ -37,14 +37,14 @@ class HangDetector:
     second. The run must be inside `scope`, to whose deadline the clock jumps if all tasks wait for
     ever."""
 
-    def __init__(self, site: Site) -> None:
-        chaos_ns = max([site.case.chaos_ns, *(op.at_ns for op in site.subject.ops)])
-        if site.subject.has_users_code:
+    def __init__(self, world: StackWorld) -> None:
+        chaos_ns = max([world.case.chaos_ns, *(op.at_ns for op in world.subject.ops)])
+        if world.subject.has_users_code:
             chaos_ns += 2 * DURATION_MAX_NS  # for a long setup, and for long injected faults
-        recovery_ns = RECOVERIES * site.case.calm_ns + 2 * waiting_ns(site.case)
+        recovery_ns = RECOVERIES * world.case.calm_ns + 2 * waiting_ns(world.case)
         self._deadline = (chaos_ns + recovery_ns) / SECOND + SPARE_SECONDS
         self.scope = trio.CancelScope(deadline=self._deadline)
-        self._site = site
+        self._world = world
         self._counts_until = 0.0
         self._turns_left = TURNS_MAX
         self._has_cancelled = False
@@ -64,14 +64,14 @@ class HangDetector:
             self._cancel_run(f"time does not pass at {now:.3f} s", ready)
 
     def _cancel_run(self, problem: str, ready: Sequence[Task] = ()) -> None:
-        site = self._site
+        world = self._world
         root = trio.lowlevel.current_root_task()
         places = [*dict.fromkeys(place for task in _tasks_under(root) if (place := _place_of(task)))]
         detail = f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}"
         line = min((found for task in ready if (found := _line_of(task))), default="")
         hang = Violation("liveness", f"{detail}; a task keeps running at {line}" if line else detail)
-        site.violation = site.violation or hang
-        site.end()
+        world.violation = world.violation or hang
+        world.end()
         self._has_cancelled = True
         self._turns_left = TURNS_TO_UNWIND
         self.scope.cancel()

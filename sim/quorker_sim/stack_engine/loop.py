@@ -12,7 +12,7 @@ from unittest.mock import patch
 import trio
 from trio.lowlevel import Task
 
-from quorker_sim.stack_engine.devices import Process, Site
+from quorker_sim.stack_engine.devices import Process, StackWorld
 from quorker_sim.stack_engine.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
@@ -62,14 +62,14 @@ class Scheduler:
     must keep working, and must not use up the run's random numbers.
     """
 
-    def __init__(self, site: Site, detector: HangDetector) -> None:
+    def __init__(self, world: StackWorld, detector: HangDetector) -> None:
         others = Random(0)
         self.random = others.random
         self.uniform = others.uniform
-        self._clock = site.clock
+        self._clock = world.clock
         self._detector = detector
-        self._frozen = site.frozen
-        self._draw = Random(site.case.seed)
+        self._frozen = world.frozen
+        self._draw = Random(world.case.seed)
         self._held: list[Task] = []
 
     def shuffle(self, batch: list[Task]) -> None:
@@ -93,9 +93,9 @@ class _StoryHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
-            message = record.getMessage().replace(f"{process.site.scratch}/", "")  # It differs between runs.
+            message = record.getMessage().replace(f"{process.world.scratch}/", "")  # It differs between runs.
             logged = Note(recognized(message), Trait.LOGGED, "logs: ")
-            process.site.tell(process.name, EventKind.NOTE, logged)
+            process.world.tell(process.name, EventKind.NOTE, logged)
 
 
 def _log_and_fail(work: SideWork, error: Exception) -> None:
@@ -107,21 +107,21 @@ def _log_and_fail(work: SideWork, error: Exception) -> None:
         return
     # Connections have loggers of their own. In a user's simulation, their errors do not count,
     # because the user's code may have raised them.
-    if work.logger is side_work.log or not process.site.subject.has_users_code:
-        process.site.fail(violation_of(error).about(who=process.name))
+    if work.logger is side_work.log or not process.world.subject.has_users_code:
+        process.world.fail(violation_of(error).about(who=process.name))
 
 
-def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
+def run_loop(world: StackWorld, main: Callable[[], Awaitable[None]]) -> None:
     """Run `main` with a deterministic order of tasks, and capture the log."""
     logger = logging.getLogger("quorker")
-    detector = HangDetector(site)
+    detector = HangDetector(world)
 
     async def watched() -> None:
         with detector.scope:
             await main()
 
     with (
-        tasks_ordered_by(Scheduler(site, detector)),
+        tasks_ordered_by(Scheduler(world, detector)),
         patch.multiple(logger, handlers=[_StoryHandler()], propagate=False),
         patch.object(SideWork, "log_error", _log_and_fail),
         ExitStack() as undo,
@@ -130,7 +130,7 @@ def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
         undo.callback(sys.setswitchinterval, sys.getswitchinterval())  # loading a snapshot changes it
         logger.setLevel(logging.INFO)
         try:
-            trio.run(watched, clock=site.clock)
+            trio.run(watched, clock=world.clock)
         except (BaseExceptionGroup, trio.TrioInternalError) as error:
             if _is_interrupt(error):
                 raise KeyboardInterrupt from None

@@ -56,15 +56,15 @@ class Operator:
         self.backups: list[TakenBackup] = []
         self.lag_seconds = 0.0  # how long it takes to find and reach the leader for a change
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._plan, self._planned = trio.open_memory_channel[Callable[[], Awaitable[object]]](math.inf)
         self._undone = 0
         self._has_started = False
         self._has_operation = False  # whether the current work has told of one
-        self._owes_backup = self._site.subject.restores
+        self._owes_backup = self._world.subject.restores
 
     def start(self) -> None:
-        self.process = Process(self._site, Computer(client_id(self._stack.knobs.clients + 1)))
+        self.process = Process(self._world, Computer(client_id(self._stack.knobs.clients + 1)))
         self.process.start(self._work)
         self._has_started = True
         if self._owes_backup:
@@ -107,7 +107,7 @@ class Operator:
     def _tell(self, text: str | Note, news: str = "") -> None:
         """Add an event. The story of a deployment tells its `news`."""
         details = {"news": news} if news else {}
-        self._site.tell(self.process.name, EventKind.OPERATION, text, NOTHING, **details)
+        self._world.tell(self.process.name, EventKind.OPERATION, text, NOTHING, **details)
 
     def _begin(self, text: str, news: str = "", traits: Trait = NO_TRAIT) -> None:
         """Tell that an operation begins. It becomes a subject if the current work then fails."""
@@ -145,7 +145,7 @@ class Operator:
             return f"the leader knows {known}, while the log has {listed(stack.members)}"
         if leader is not None and sorted(leader.replica.raft.conf_state.voters) != voters_asked_for(stack):
             return f"the leader has {format_record(leader.replica.raft.conf_state)}, but the log {format_record(table_in(stack.log.store))}"
-        level = stack.knobs.upgrades_to if self._site.case.changes_versions else stack.knobs.supports
+        level = stack.knobs.upgrades_to if self._world.case.changes_versions else stack.knobs.supports
         for name in stack.members:
             if stack.computers[name].supports < level:
                 stack.install(name, level)
@@ -200,7 +200,7 @@ class Operator:
                     return
             except OperationError as error:
                 reason = error.reason if isinstance(error, Rejected) else ""
-                is_final = reason and (self._site.is_calm or reason not in TEMPORARY)
+                is_final = reason and (self._world.is_calm or reason not in TEMPORARY)
                 is_refused = is_final and not (is_repeated and is_made(self._stack, change))
                 news = (
                     fill("the cluster refuses {}, as `{}`", change_words(change), reason)
@@ -251,7 +251,7 @@ class Operator:
 
     async def _plan_backups(self) -> None:
         """Take backups until the chaos has ended and at least one has succeeded."""
-        while not self.backups or not self._site.is_calm:
+        while not self.backups or not self._world.is_calm:
             await trio.sleep(BACKUP_SECONDS)
             if not self._undone:
                 self.plan(self.back_up)
@@ -279,9 +279,9 @@ class Operator:
     def _next_position(self, store: JobStore) -> Position:
         """Return the log position at which a restored cluster begins. Half of the seeds derive it
         from a correct clock, and the others pass a restore epoch, as `--epoch` does."""
-        if self._site.case.seed % 2:
+        if self._world.case.seed % 2:
             return restore.first_position(store, 0, 0, (self._stack.log.store.position >> 39) + 1)
-        return restore.first_position(store, 0, CLOCK_ORIGIN_WT + self._site.now_ns() // MS)
+        return restore.first_position(store, 0, CLOCK_ORIGIN_WT + self._world.now_ns() // MS)
 
     def restore(self, choice: int) -> bool:
         """Restore one of the backups. Return False if there is none."""

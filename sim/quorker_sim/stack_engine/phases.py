@@ -25,11 +25,11 @@ class PhasedRun(StackRun):
         async with trio.open_nursery() as operations:
             operations.start_soon(self._ask_all)
             await self._chaos()
-        if self.site.violation:  # with `keep_going`
+        if self.world.violation:  # with `keep_going`
             return
         await self._recover("all faults end")
-        if self.site.subject.restores and self._operator.restore(self.site.case.seed):
-            self.site.note("final restore")
+        if self.world.subject.restores and self._operator.restore(self.world.case.seed):
+            self.world.note("final restore")
             await self._recover("the cluster is restored from a backup")
 
     def _watch_time(self) -> None:
@@ -38,12 +38,12 @@ class PhasedRun(StackRun):
         if isinstance(workload := self.stack.workload, CommandWorkload):
             self._before_jump(Promptness(self.stack, workload.clients).check)
             self._before_jump(NarrowLinks(self.stack, workload.clients).check)
-        if self.site.trace.story is not None:
+        if self.world.trace.story is not None:
             self._before_jump(self._tell_commits)
 
     def _before_jump(self, act: Callable[[float], None]) -> None:
-        assert isinstance(self.site.clock, JumpingClock)
-        self.site.clock.before_jump.append(act)
+        assert isinstance(self.world.clock, JumpingClock)
+        self.world.clock.before_jump.append(act)
 
     def _tell_commits(self, _: float) -> None:
         """Date the commits after which the leader has sent and written nothing."""
@@ -55,15 +55,15 @@ class PhasedRun(StackRun):
         try:
             self.stack.leases.check_bounds(self.stack.leader, until)
         except Violation as violation:
-            self.site.fail(violation)
+            self.world.fail(violation)
 
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:
-            for position, fault in enumerate(self.site.case.plan):
-                faults.start_soon(self.strike(fault).perform, length_of(fault, self.site.case), position)
-            await trio.sleep(self.site.case.chaos_ns / SECOND)
+            for position, fault in enumerate(self.world.case.plan):
+                faults.start_soon(self.strike(fault).perform, length_of(fault, self.world.case), position)
+            await trio.sleep(self.world.case.chaos_ns / SECOND)
             faults.cancel_scope.cancel()
-        self.site.is_calm = True
+        self.world.is_calm = True
 
     async def _recover(self, text: str) -> None:
         await self._wait_for_recovery(text)

@@ -55,14 +55,14 @@ class RealClient(EnqueuingClient):
     _tasks: trio.Nursery
 
     def __init__(self, number: int, process: Process, cluster: Client | Node, checks: Checks) -> None:
-        case = process.site.case
+        case = process.world.case
         self.id = number
         self.incarnation = process.computer.starts
         self.oracles = checks.jobs
         self._knobs = case.subject.jobs
 
         self.known_jobs = []
-        self.recorder = CallRecorder(process.site.trace.story, number, lambda: process.is_dead)
+        self.recorder = CallRecorder(process.world.trace.story, number, lambda: process.is_dead)
         self.seen = self.open_calls = 0
         self.takes_jobs = self._knobs.clients - number >= self._knobs.visitors
         self.declares_tasks = self._is_open = False
@@ -88,14 +88,14 @@ class RealClient(EnqueuingClient):
 
     def _set_limits(self) -> None:
         """Set the limits of the case. A deployment has them from time zero on."""
-        site = self._process.site
+        world = self._process.world
         knobs = self._knobs
         limits = replace(
             DEFAULT_LIMITS,
             invisibility_ms=knobs.invisibility_ms,
             max_lost_deliveries=knobs.max_lost_deliveries,
         )
-        if limits != DEFAULT_LIMITS and not site.origin_ns:
+        if limits != DEFAULT_LIMITS and not world.origin_ns:
             self.submit(c.SetLimits(limits.values()), OUTCOME_MS)
 
     @property
@@ -130,7 +130,7 @@ class RealClient(EnqueuingClient):
     def perform(self, op: Op, act: Callable[[], None] | None = None) -> None:
         """Perform an operation in the usual way of its kind, or else with `act`."""
         if self.trouble:
-            self.recorder.skip(op.kind, f"{caller_in(self._process.site.case)} was {self.trouble}")
+            self.recorder.skip(op.kind, f"{caller_in(self._process.world.case)} was {self.trouble}")
             return
         self._process.tell(asked_to(op))
         self.recorder.perform(op.kind, act or partial(self._perform, op))
@@ -164,7 +164,7 @@ class RealClient(EnqueuingClient):
         return wall_ms()
 
     def note(self, what: str) -> None:
-        self._process.site.note(what)
+        self._process.world.note(what)
 
     def later(self, wait_ms: int, act: Callable[[], object]) -> None:
         act = self.recorder.continued(act)
@@ -278,12 +278,12 @@ class CommandWorkload(RealWorkload):
     def __init__(self, stack: Stack, kind: type[RealClient] = RealClient) -> None:
         self._kind = kind
         self._checks = Checks(stack)
-        self._story = stack.site.trace.story
-        self._computers = [stack.computers[name] for name in stack.hosts_of_clients]
+        self._story = stack.world.trace.story
+        self._computers = [stack.computers[name] for name in stack.processes_of_clients]
         self.clients: dict[int, RealClient] = {}  # the newest process of each client
         self._served: set[RealClient] = set()  # the clients that have enqueued a job in this recovery
         self._restored: TakenBackup | None = None
-        self._case = stack.site.case
+        self._case = stack.world.case
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         self.clients[number] = self.new_client(number, process, cluster)

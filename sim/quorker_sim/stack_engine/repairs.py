@@ -15,7 +15,7 @@ from quorker_core.errors import CorruptionError, IdentityMismatch, QuorkerError
 from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.damage import FilesAtRest
 from quorker_sim.disks.file_disk import REDUNDANT
-from quorker_sim.stack_engine.devices import Computer, Directory, Harm, Process, Site
+from quorker_sim.stack_engine.devices import Computer, Directory, Harm, Process, StackWorld
 from quorker_sim.stories.events import ENDS, EventKind
 from quorker_sim.cluster.stories.words import damaged_disk, format_record
 from quorker_sim.world.violation import Violation
@@ -36,17 +36,17 @@ class DirectoryCopy:
     @classmethod
     def of(cls, process: Process) -> DirectoryCopy:
         computer = process.computer
-        history = {path: path.read_bytes() for path in _history_of(process.site, computer).glob("*")}
+        history = {path: path.read_bytes() for path in _history_of(process.world, computer).glob("*")}
         return cls(
             computer.image if process.is_dead else process.files.image(), {**computer.small_files}, history
         )
 
-    def put_on(self, site: Site, computer: Computer) -> None:
+    def put_on(self, world: StackWorld, computer: Computer) -> None:
         """Replace the directory of a computer whose process is dead."""
         computer.image = self.image
         computer.small_files = {**self.small_files}
         computer.lost_records = ()
-        shutil.rmtree(_history_of(site, computer), ignore_errors=True)
+        shutil.rmtree(_history_of(world, computer), ignore_errors=True)
         for path, content in self.history.items():
             path.parent.mkdir(exist_ok=True)
             path.write_bytes(content)
@@ -55,8 +55,8 @@ class DirectoryCopy:
 EMPTY: Final = DirectoryCopy(None, {}, {})
 
 
-def _history_of(site: Site, computer: Computer) -> Path:
-    return (site.scratch / computer.name / FILE).parent
+def _history_of(world: StackWorld, computer: Computer) -> Path:
+    return (world.scratch / computer.name / FILE).parent
 
 
 def damage_files(process: Process, act: Callable[[FilesAtRest], str]) -> None:
@@ -66,15 +66,15 @@ def damage_files(process: Process, act: Callable[[FilesAtRest], str]) -> None:
     if what := act(files):
         computer.image = files.image()
         computer.harm = Harm(damage=what)
-        process.site.note("disk damaged")
-        process.site.tell(process.name, EventKind.NOTE, damaged_disk(what))
+        process.world.note("disk damaged")
+        process.world.tell(process.name, EventKind.NOTE, damaged_disk(what))
 
 
 def replace_diverged(process: Process) -> None:
     """Restart a diverged member with an empty directory and `--rejoin`."""
     process.restart_seconds = RESTART_SECONDS
     process.kill(ENDS)
-    EMPTY.put_on(process.site, process.computer)
+    EMPTY.put_on(process.world, process.computer)
     process.computer.harm = Harm(is_replaced=True, must_rejoin=True)
     process.computer.rejoins = True
 
@@ -94,5 +94,5 @@ def restart_refused(process: Process, error: QuorkerError) -> None:
             problem = f"{process.name} does not start after damage to {format_record(harm.damage)}: {error}"
             raise Violation(REDUNDANT, problem, file=process.name)
         computer.rejoins = True
-    process.site.note("recovery refused" if is_corrupt else "directory refused")
+    process.world.note("recovery refused" if is_corrupt else "directory refused")
     process.restart_seconds = RESTART_SECONDS

@@ -12,24 +12,24 @@ if TYPE_CHECKING:
 
 def report_of_real(cluster: StackRun) -> RunReport:
     """Run a cluster of the real stack through all its phases."""
-    case = cluster.site.case
-    trace = cluster.site.trace
+    case = cluster.world.case
+    trace = cluster.world.trace
     with collection_paused():
         cluster.run()
-    site = cluster.site
+    world = cluster.world
     committed = cluster.stack.committed
-    violation = site.violation
-    sometimes = dict(sorted(site.sometimes.items()))
+    violation = world.violation
+    sometimes = dict(sorted(world.sometimes.items()))
     tell_violation(trace.story, violation, case)
     return RunReport(
         case=case,
         digest=trace.digest(),
         violation=violation,
         events=trace.events,
-        true_ns=site.run_ns(),
+        true_ns=world.run_ns(),
         committed=committed,
         sometimes=sometimes,
-        missed=missed_in(case, site.begun, sometimes),
-        lessons=tuple(site.lessons.found),
-        unchecked=dict(sorted(site.unchecked.items())),
+        missed=missed_in(case, world.begun, sometimes),
+        lessons=tuple(world.lessons.found),
+        unchecked=dict(sorted(world.unchecked.items())),
     )

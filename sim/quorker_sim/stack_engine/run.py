@@ -19,13 +19,13 @@ from quorker_sim.cluster.cases.long_work import waiting_ns
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.stories.recordings.replay import replay
 from quorker_sim.oracles.store_invariants import require_invariants
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.faults import Strike
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.stack import RECORDING_MEMBER, Stack
 from quorker_sim.stack_engine.trial_operator import TrialOperator
-from quorker_sim.stack_engine.troubles import Troubles, stretched
+from quorker_sim.stack_engine.run_settings import RunSettings, stretched
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.trace import Trace
@@ -34,11 +34,11 @@ from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import About, Violation
 
 POLL_SECONDS: Final = 0.07
-BuildStack: TypeAlias = Callable[[Site, JobsKnobs], Stack]
+BuildStack: TypeAlias = Callable[[StackWorld, JobsKnobs], Stack]
 
 
 class StackRun(ABC):
-    """Runs one case on the real stack. Call `run` once; `site` then has the verdict."""
+    """Runs one case on the real stack. Call `run` once; `world` then has the verdict."""
 
     def __init__(
         self,
@@ -47,14 +47,14 @@ class StackRun(ABC):
         clock: trio.abc.Clock | None = None,
         build: BuildStack = Stack,
     ) -> None:
-        self.site = Site(case, trace, clock or JumpingClock(), self.troubles_of(case))
-        self.stack = build(self.site, case.subject.jobs)
-        self._operator = (TrialOperator if self.site.troubles.tests_changes else Operator)(self.stack)
+        self.world = StackWorld(case, trace, clock or JumpingClock(), self.settings_of(case))
+        self.stack = build(self.world, case.subject.jobs)
+        self._operator = (TrialOperator if self.world.settings.tests_changes else Operator)(self.stack)
         if trace.story is not None:
-            trace.story.now = self.site.run_ns
+            trace.story.now = self.world.run_ns
 
     @abstractmethod
-    def troubles_of(self, case: Case[OnStack]) -> Troubles: ...
+    def settings_of(self, case: Case[OnStack]) -> RunSettings: ...
 
     def run(self) -> None:
         if trio.lowlevel.in_trio_run():
@@ -65,10 +65,10 @@ class StackRun(ABC):
         # The stack of a job that times out has paths and lines, which differ between installations.
         without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
 
-        timers = stretched(self.site.troubles.long_timers)
-        with self.site.scratch_directory(), without_stacks, timers, self._workload():
-            run_loop(self.site, self._main)
-            self.site.violation = self.site.violation or self._replay_recordings()
+        timers = stretched(self.world.settings.long_timers)
+        with self.world.scratch_directory(), without_stacks, timers, self._workload():
+            run_loop(self.world, self._main)
+            self.world.violation = self.world.violation or self._replay_recordings()
 
     def _replay_recordings(self) -> Violation | None:
         """Replay each recording of a member's inputs, and return a violation if a replay
@@ -87,15 +87,15 @@ class StackRun(ABC):
         """Return a context in which the deployment has its workload."""
 
     async def _main(self) -> None:
-        site = self.site
-        async with trio.open_nursery() as site.nursery:
+        world = self.world
+        async with trio.open_nursery() as world.nursery:
             try:
-                with site.course:
+                with world.course:
                     await self._phases()
             except Exception as error:  # noqa: BLE001  # reported as a violation
-                site.fail(error)
+                world.fail(error)
             finally:
-                site.end()
+                world.end()
                 self._end_processes()
 
     def _end_processes(self) -> None:
@@ -109,22 +109,22 @@ class StackRun(ABC):
     async def _phases(self) -> None: ...
 
     async def _ask_all(self) -> None:
-        for op in by_time(self.site.subject.ops):
-            if (at_ns := self.site.origin_ns + op.at_ns) > self.site.now_ns():
+        for op in by_time(self.world.subject.ops):
+            if (at_ns := self.world.origin_ns + op.at_ns) > self.world.now_ns():
                 await trio.sleep_until(at_ns / SECOND)
             if not self._operator.takes(op):
                 self.stack.workload.perform(op)
 
     async def _wait_for_recovery(self, text: str) -> None:
         """Wait until each client is served and all jobs have ended."""
-        site = self.site
+        world = self.world
         stack = self.stack
-        site.tell(RUN, EventKind.PHASE, text)
-        deadline_ns = site.now_ns() + self._recovery_ns()
+        world.tell(RUN, EventKind.PHASE, text)
+        deadline_ns = world.now_ns() + self._recovery_ns()
         stack.workload.begin_recovery()
         self._set_wall_clocks()
         while missing := self._missing():
-            if site.now_ns() > deadline_ns:
+            if world.now_ns() > deadline_ns:
                 about = missing.about if isinstance(missing, Phrase) else About(who=stack.members)
                 raise Violation("liveness", f"{text}, but {missing}", **about)
             await trio.sleep(POLL_SECONDS)
@@ -132,16 +132,16 @@ class StackRun(ABC):
                 self._set_wall_clocks()
 
     def _recovery_ns(self) -> int:
-        return self.site.case.calm_ns + waiting_ns(self.site.case)
+        return self.world.case.calm_ns + waiting_ns(self.world.case)
 
     def _wall_ms(self) -> int:
-        return max(each.clock.wall_ms(self.site.now_ns()) for each in self.stack.computers.values())
+        return max(each.clock.wall_ms(self.world.now_ns()) for each in self.stack.computers.values())
 
     def _set_wall_clocks(self) -> None:
         """Set all wall clocks to the latest time that a job waits for, so that all jobs end."""
         latest = max(self.stack.workload.latest_wt(), self._wall_ms())
         for computer in self.stack.computers.values():
-            computer.clock.jump_wall(latest - computer.clock.wall_ms(self.site.now_ns()))
+            computer.clock.jump_wall(latest - computer.clock.wall_ms(self.world.now_ns()))
 
     def _missing(self) -> str:
         """Return the first thing that the cluster still has to do, or ""."""

@@ -17,7 +17,7 @@ from quorker_core.errors import CorruptionError
 from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
 from quorker_sim.cluster.stories.facts import facts_of, sectors_of_log
 from quorker_sim.disks.damage import LOG
-from quorker_sim.stack_engine.devices import Computer, Process, Site
+from quorker_sim.stack_engine.devices import Computer, Process, StackWorld
 from quorker_sim.stories.events import EventKind, Note
 from quorker_sim.world.crash_states import Image
 from quorker_transport.machine import REAL, running_on
@@ -29,8 +29,8 @@ TEARS_MAX: Final = 32  # the states after a crash among which a torn one is chos
 class MemberProcess(Process):
     """A process that syncs its log in its event loop."""
 
-    def __init__(self, site: Site, computer: Computer) -> None:
-        super().__init__(site, computer)
+    def __init__(self, world: StackWorld, computer: Computer) -> None:
+        super().__init__(world, computer)
         self.slow_syncs = self.blocking_syncs = 0
         self.guest: Process | None = None  # runs a user's App in this process
         self._is_beside_loop = False
@@ -39,7 +39,7 @@ class MemberProcess(Process):
 
     @property
     def has_slow_disk(self) -> bool:
-        case = self.site.case
+        case = self.world.case
         computer = self.computer
         median_ns = case.disk.median_ns * computer.disk_slowness
         return computer.is_disk_stalled or median_ns >= blocking_sync_ns(case)
@@ -60,8 +60,8 @@ class MemberProcess(Process):
 
     def _image_after_crash(self) -> Image:
         image = super()._image_after_crash()
-        story = self.site.trace.story
-        if not (self.must_tear or story) or self.site.is_over:
+        story = self.world.trace.story
+        if not (self.must_tear or story) or self.world.is_over:
             return image
         unsynced = self.files.unsynced()
         if self.must_tear:
@@ -75,7 +75,7 @@ class MemberProcess(Process):
         return image
 
     def perf_counter(self) -> float:
-        return max(self.site.seconds(), self._synced_at)
+        return max(self.world.seconds(), self._synced_at)
 
     def resume(self) -> None:
         self.is_paused = False
@@ -95,7 +95,7 @@ class MemberProcess(Process):
     def _before_file_call(self, operation: str, path: str) -> None:
         super()._before_file_call(operation, path)
         if operation == "fdatasync" and not self.is_dead:
-            for act in self.site.before_sync:
+            for act in self.world.before_sync:
                 act(self)
         if operation == "fdatasync" and self.has_slow_disk and not self.is_dead:
             self.slow_syncs += 1
@@ -104,24 +104,24 @@ class MemberProcess(Process):
 
     def _block(self) -> None:
         self.blocking_syncs += 1
-        seconds = self.latency(self.site.case.disk) * self.computer.disk_slowness
+        seconds = self.latency(self.world.case.disk) * self.computer.disk_slowness
         self._synced_at = max(self.perf_counter() + seconds, self.computer.stall_ends_at)
         if not self.is_syncing:
             self.is_syncing = True
             self.held_back = self.held_back or []
-            self.site.frozen.update(self.family)
+            self.world.frozen.update(self.family)
             with running_on(REAL):  # A task of this process would be frozen too.
-                self.site.nursery.start_soon(self._wait_for_sync)
+                self.world.nursery.start_soon(self._wait_for_sync)
 
     async def _wait_for_sync(self) -> None:
         if is_stalled := self.computer.is_disk_stalled and not self.is_dead:
-            self.site.tell(self.name, EventKind.PAUSE, "is frozen")
+            self.world.tell(self.name, EventKind.PAUSE, "is frozen")
             await self._wait_for_disk()
         else:
             await trio.sleep_until(self._synced_at)
         self.is_syncing = False
         self._synced_at = 0.0
-        if not (self.site.troubles.takes_shortcuts or self.is_dead):
+        if not (self.world.settings.takes_shortcuts or self.is_dead):
             self.on_io()  # The story learns what the sync has committed.
         if is_stalled and not self.is_paused:
             self.resume()

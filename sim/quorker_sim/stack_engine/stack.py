@@ -27,7 +27,7 @@ from quorker_sim.cluster.cases.deployments.faults import later_workers
 from quorker_sim.cluster.cases.knobs import JobsKnobs, lowest_served
 from quorker_sim.cluster.cases.lease_situations import Trouble
 from quorker_sim.cluster.cases.stack_times import lease_ms_of, member_lease_ms_of
-from quorker_sim.stack_engine.devices import SECRET, Computer, Harm, Process, Site
+from quorker_sim.stack_engine.devices import SECRET, Computer, Harm, Process, StackWorld
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.leases import LeaseChecks
 from quorker_sim.stack_engine.oracles.log import CommittedLog
@@ -82,20 +82,20 @@ class Stack:
 
     workload: RealWorkload
 
-    def __init__(self, site: Site, knobs: JobsKnobs) -> None:
-        case = site.case
-        self.site = site
+    def __init__(self, world: StackWorld, knobs: JobsKnobs) -> None:
+        case = world.case
+        self.world = world
         self.knobs = knobs
         self.processes: dict[ProcessId, Process] = {}
         self.conditions = Conditions(self)
-        self.leases = LeaseChecks(site, self.processes, self.conditions)
+        self.leases = LeaseChecks(world, self.processes, self.conditions)
         self.members: list[ProcessId] = []
         self.recordings: list[Path] = []
         self.committed = 0  # committed entries, including those before a restore
         self._colocated = min(knobs.colocated, knobs.clients, case.subject.voters)
         nodes = [*map(member_id, case.nodes)]
         clients = [*map(client_id, range(1, knobs.clients + 1))]
-        self.hosts_of_clients = nodes[: self._colocated] + clients[self._colocated :]
+        self.processes_of_clients = nodes[: self._colocated] + clients[self._colocated :]
         clocks = dict(zip(nodes + clients, case.clocks, strict=False))
         self.computers: dict[ProcessId, Computer] = {}
         for name in nodes + clients[self._colocated :]:
@@ -122,22 +122,22 @@ class Stack:
 
     def begin_log(self, store: JobStore, members: list[ProcessId]) -> None:
         """Follow the log of a new or restored cluster."""
-        self.log = CommittedLog(self.site, store, self._on_entry)
+        self.log = CommittedLog(self.world, store, self._on_entry)
         self.logs.append(self.log)
         self.members[:] = members
 
     def _on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         self.committed += 1
         if any(before.term < entry.term for before in self.log.entries[-2:-1]) and len(self.members) > 1:
-            self.leases.situations.on_trouble(Trouble.NEW_LEADER)
-            self.site.note("new leader committed")
+            self.leases.situations.on_disruption(Trouble.NEW_LEADER)
+            self.world.note("new leader committed")
         if entry.kind in CONFIG_KINDS:
             table = table_in(self.log.store)
             ids = {name.number for name in self.members}.union(table.places) - table.removed
             if len(ids) != len(self.members):
-                self.site.note("member added" if len(ids) > len(self.members) else "member removed")
+                self.world.note("member added" if len(ids) > len(self.members) else "member removed")
             self.members[:] = [member_id(each) for each in sorted(ids)]
-        if self.site.violation or self.site.lessons.have_lost_the_model:
+        if self.world.violation or self.world.lessons.have_lost_the_model:
             return  # The run goes on, but the oracles cannot follow it.
         self.leases.on_term(entry.term)
         if outcome is not None:
@@ -184,15 +184,15 @@ class Stack:
     def start(self, *names: ProcessId) -> None:
         """Start a process on each of these computers that has none."""
         for name in names:
-            is_off = self.site.is_over or self.computers[name].is_retired or self.computers[name].held_down
+            is_off = self.world.is_over or self.computers[name].is_retired or self.computers[name].held_down
             if not is_off and (name not in self.processes or self.processes[name].is_dead):
                 kind, main = (MemberProcess, self._member) if name.is_member else (Process, self._client)
-                process = self.processes[name] = kind(self.site, self.computers[name])
+                process = self.processes[name] = kind(self.world, self.computers[name])
                 process.start(partial(main, name.number))
                 process.at_end.append(partial(self._on_ended, process))
 
     def _on_ended(self, process: Process) -> None:
-        self.site.nursery.start_soon(self._supervise, process)
+        self.world.nursery.start_soon(self._supervise, process)
 
     async def _supervise(self, process: Process) -> None:
         if process.restart_seconds is not None:
@@ -212,7 +212,7 @@ class Stack:
 
     def wipe(self, computer: Computer, supports: int) -> None:
         """Give a retired computer an empty disk and a version, so that it can be used again."""
-        EMPTY.put_on(self.site, computer)
+        EMPTY.put_on(self.world, computer)
         computer.supports = supports
         computer.harm = Harm()
         computer.first_members = {}
@@ -248,24 +248,24 @@ class Stack:
             if not process.computer.harm.diverged_at:
                 raise Violation(AGREED, f"{process.name} stops, because {error}", who=process.name) from error
             if not process.is_dead:
-                self.site.note("diverged member stopped")
+                self.world.note("diverged member stopped")
                 replace_diverged(process)
         except (CorruptionError, IdentityMismatch) as error:
             if process.computer.cannot_rejoin and process.computer.harm.damage:
-                self.site.tell(process.name, EventKind.NOTE, CANNOT_REJOIN)
+                self.world.tell(process.name, EventKind.NOTE, CANNOT_REJOIN)
             elif not process.is_dead:
                 restart_refused(process, error)
         except StorageFailed:
             if process.has_opened or not process.computer.is_disk_full:
                 raise
-            self.site.tell(process.name, EventKind.NOTE, "cannot start, because its disk is full")
+            self.world.tell(process.name, EventKind.NOTE, "cannot start, because its disk is full")
         except ConfigurationError:
             if process.computer.cannot_rejoin:
-                self.site.tell(process.name, EventKind.NOTE, CANNOT_REJOIN)
+                self.world.tell(process.name, EventKind.NOTE, CANNOT_REJOIN)
             elif supports >= min(self.knobs.serves_from, self.level_in_logs()):
                 raise
             elif not process.is_dead:  # Upgraded members raise such a level without waiting for it.
-                self.site.tell(process.name, EventKind.NOTE, LEFT_BEHIND)
+                self.world.tell(process.name, EventKind.NOTE, LEFT_BEHIND)
                 self.install(process.name, self.knobs.upgrades_to)
         except DiskFull as error:
             problem = f"{process.name} exits instead of waiting for disk space: {error}"
@@ -273,10 +273,10 @@ class Stack:
 
     async def _run_member(self, number: int, process: Process) -> None:
         computer = process.computer
-        tells_recovery = not self.site.troubles.takes_shortcuts
+        tells_recovery = not self.world.settings.takes_shortcuts
         is_emptied = computer.image is None and computer.harm.must_rejoin
         if tells_recovery and is_emptied and not computer.cannot_rejoin:  # It may wait long before it opens.
-            self.site.tell(process.name, EventKind.NOTE, FINDS_NOTHING)
+            self.world.tell(process.name, EventKind.NOTE, FINDS_NOTHING)
         config = NodeConfig(
             data_dir=DATA_DIR,
             node_id=number,
@@ -287,12 +287,12 @@ class Stack:
             rejoin_if_empty=computer.rejoins_if_empty,
             record=self._recording_of(process),
             secret=SECRET,
-            profile=self.site.subject.profile,
-            election_timeout=self.site.subject.election_timeout_ms / 1000,
-            lease=(self.site.troubles.member_lease_ms or member_lease_ms_of(self.site.case, number)) / 1000,
+            profile=self.world.subject.profile,
+            election_timeout=self.world.subject.election_timeout_ms / 1000,
+            lease=(self.world.settings.member_lease_ms or member_lease_ms_of(self.world.case, number)) / 1000,
             unix_socket=False,
-            default_timeout=self.site.troubles.call_seconds,
-            **self.site.troubles.file_sizes,
+            default_timeout=self.world.settings.call_seconds,
+            **self.world.settings.file_sizes,
             supports=computer.supports,
             serves_from=lowest_served(self.knobs, computer.supports),
             raise_after_ms=RAISE_AFTER_MS,
@@ -311,11 +311,11 @@ class Stack:
     def _recording_of(self, process: Process) -> Path | None:
         """Return the file to which this member records its inputs, or None. To save time, only n1
         records, and only for some seeds. A fault that changes its state is no input."""
-        if any(fault.kind is FaultKind.DIVERGE for fault in self.site.case.plan):
+        if any(fault.kind is FaultKind.DIVERGE for fault in self.world.case.plan):
             return None
-        if process.name != RECORDING_MEMBER or self.site.case.seed % RECORD_EVERY != 1:
+        if process.name != RECORDING_MEMBER or self.world.case.seed % RECORD_EVERY != 1:
             return None
-        self.recordings.append(self.site.scratch / f"recording-{process.computer.starts}")
+        self.recordings.append(self.world.scratch / f"recording-{process.computer.starts}")
         return self.recordings[-1]
 
     def _observe(self, process: Process, node: Node) -> None:
@@ -327,8 +327,8 @@ class Stack:
             process.computer.rejoins = False
             if process.computer.harm.damage:  # It could start nevertheless.
                 process.computer.harm.other_voters = None
-            if self.site.troubles.slow_disk_writes:
-                node.driver.writer.slow_disk.writes_min = self.site.troubles.slow_disk_writes
+            if self.world.settings.slow_disk_writes:
+                node.driver.writer.slow_disk.writes_min = self.world.settings.slow_disk_writes
             if not process.computer.harm.damage:
                 self._check_history_was_synced(process, node)
             if self.member_checks and isinstance(process, MemberProcess):
@@ -342,16 +342,16 @@ class Stack:
         self._in_repair.add(process)
         if not is_emptied:
             words = FINDS_DAMAGE if process.computer.harm.damage else REJOINS
-            self.site.tell(process.name, EventKind.NOTE, words)
+            self.world.tell(process.name, EventKind.NOTE, words)
 
     def _on_io(self, process: Process, node: Node, log: CommittedLog) -> None:
         if process in self._in_repair and not node.replica.raft.rejoining:
             self._in_repair.remove(process)
-            self.site.tell(process.name, EventKind.NOTE, "has caught up, and votes again")
+            self.world.tell(process.name, EventKind.NOTE, "has caught up, and votes again")
         if self._stores.get(process.name) is not (store := node.replica.store):  # from a snapshot
             self._stores[process.name] = store
             process.history.made_after = store.history.last
-            process.on_trouble(Trouble.SNAPSHOT)
+            process.on_disruption(Trouble.SNAPSHOT)
         has_diverged = process.computer.harm.diverged_at > 0
         log.observe(node.replica, has_diverged=has_diverged, is_ahead=process.is_ahead)
 
@@ -361,7 +361,7 @@ class Stack:
         lost = process.computer.lost_records
         if for_good := without(lost, without(lost, node.job_history.gaps)):
             problem = f"{process.name} loses {gaps_words(for_good)} of its history by a crash alone"
-            self.site.fail(Violation("finished jobs are kept [D6]", problem, file=process.name))
+            self.world.fail(Violation("finished jobs are kept [D6]", problem, file=process.name))
 
     async def _tell_roles(self, node: Node) -> None:
         """Also tell the roles that a member takes without sending or writing anything."""
@@ -370,17 +370,17 @@ class Stack:
             await node.driver.changed.wait()
 
     async def _client(self, number: int, process: Process) -> None:
-        keeps_name = self.site.troubles.reuses_names or process.start_number == 1
+        keeps_name = self.world.settings.reuses_names or process.start_number == 1
         async with open_client(
-            [*map(address_of, self.site.case.nodes)],
+            [*map(address_of, self.world.case.nodes)],
             secret=SECRET,
             name=process.session_name
             if keeps_name
             else later_name(process.session_name, process.start_number),
-            default_timeout=self.site.troubles.call_seconds,
-            session_ttl=lease_ms_of(self.site.case, number) / 1000,
+            default_timeout=self.world.settings.call_seconds,
+            session_ttl=lease_ms_of(self.world.case, number) / 1000,
             wait=False,
-            follows_leader=number not in self.site.troubles.stay_with_their_member,
+            follows_leader=number not in self.world.settings.stay_with_their_member,
         ) as client:
             client.driver.session.config.idle_ms = self.knobs.idle_ms
             await self._serve(number, process, client)

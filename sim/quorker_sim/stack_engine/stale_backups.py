@@ -39,7 +39,7 @@ LOST_FILES: Final = ((), ("*-wal", "*-shm"), ("*",))
 def _check_contents(stack: Stack, source: Backup, own_after: float) -> BackupContents:
     """Restore the history of a member's copy, and return the copy's contents. Check them like any
     backup, unless the copy has entries that are not committed."""
-    contents = restore_history(source, stack.site.scratch / "backup")._replace(own_after=own_after)
+    contents = restore_history(source, stack.world.scratch / "backup")._replace(own_after=own_after)
     if stack.log.has_state(source.store):
         stack.workload.on_backup(workload.TakenBackup(b"", source.store.applied_index, []), contents)
     return contents
@@ -87,7 +87,7 @@ def check_copied_files(stack: Stack, name: ProcessId) -> None:
     process = stack.processes[name]
     if IS_WINDOWS or node is None or node.replica.loading is not None:
         return
-    lost = Stream(stack.site.now_ns(), "lost files").choice(LOST_FILES)
+    lost = Stream(stack.world.now_ns(), "lost files").choice(LOST_FILES)
     with TemporaryDirectory(prefix="quorker-sim-") as root, running_on(REAL):
         stopped = Path(root, "stopped")
         restored = Path(root, "restored")
@@ -96,7 +96,7 @@ def check_copied_files(stack: Stack, name: ProcessId) -> None:
             (stopped / path).mkdir(exist_ok=True) if content is None else (stopped / path).write_bytes(
                 content
             )
-        if (history := (stack.site.scratch / name / FILE).parent).exists():
+        if (history := (stack.world.scratch / name / FILE).parent).exists():
             shutil.copytree(history, (stopped / FILE).parent, ignore=shutil.ignore_patterns(*lost))
         if not [*describe_storage(Directory(process.files.image()), entries=True)]:
             raise Violation(LOST, f"`quorker wal` shows nothing of the files of {name}", file=name)

@@ -13,7 +13,7 @@ import trio
 from quorker_core.errors import OperationError
 from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_sim.cluster.cases.operations import Op
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.operator import POLL_SECONDS, Operator
 from quorker_sim.stack_engine.oracles.member_changes import (
     AS_ASKED,
@@ -34,22 +34,22 @@ CUT_SECONDS: Final = 1.2  # A leader is isolated for this long, which is longer 
 LATE_SECONDS: Final = 0.5
 
 
-def is_cut_off(site: Site) -> bool:
+def is_cut_off(world: StackWorld) -> bool:
     """Return whether the leader is isolated during the change that begins now."""
-    return bool(site.case.plan and site.now_ns() % 2)
+    return bool(world.case.plan and world.now_ns() % 2)
 
 
 class TrialOperator(Operator):
     _draw: Stream  # for the current change
 
     async def _change_members(self, op: Op) -> None:
-        self._draw = draw = Stream(self._site.case.seed, "member change", op.at_ns)
+        self._draw = draw = Stream(self._world.case.seed, "member change", op.at_ns)
         await self._ask_the_impossible(draw)
         await super()._change_members(op)
         if not draw.below(3):
             await self._move(draw.choice(self._stack.members).number)
         await self._ask_the_impossible(draw)
-        if self._site.troubles.tests_backups:
+        if self._world.settings.tests_backups:
             await self.back_up()
 
     async def _ask(self, change: MemberChange) -> bool:
@@ -79,9 +79,9 @@ class TrialOperator(Operator):
         """Remove a member. Without faults, it must then stop by itself."""
         was_voter = node in voters_asked_for(self._stack)
         await self._change(change := MemberChange(Action.REMOVE, node))
-        if was_voter and not self._site.case.plan and is_made(self._stack, change):
+        if was_voter and not self._world.case.plan and is_made(self._stack, change):
             await trio.sleep(2 * LATE_SECONDS)
-            if member_id(node) in self._stack.nodes and not self._site.subject.machine.snapshot_failure_ppm:
+            if member_id(node) in self._stack.nodes and not self._world.subject.machine.snapshot_failure_ppm:
                 raise Violation(AS_ASKED, f"n{node} was removed, but keeps running", who=member_id(node))
 
     async def _move(self, node: int) -> None:
@@ -139,7 +139,7 @@ class TrialOperator(Operator):
         await self._ask_the_impossible(Stream(choice, "impossible"))
 
     async def _before_change(self, change: MemberChange) -> None:
-        if (leader := self._stack.leader) is not None and is_cut_off(self._site):
+        if (leader := self._stack.leader) is not None and is_cut_off(self._world):
             await self._ask_a_leader_that_is_cut_off(member_id(leader.node_id), change)
 
     async def _ask_a_leader_that_is_cut_off(self, name: ProcessId, change: MemberChange) -> None:
@@ -151,12 +151,12 @@ class TrialOperator(Operator):
 
         async def heal() -> None:
             await trio.sleep(CUT_SECONDS)
-            self._site.cuts.subtract(links)
+            self._world.cuts.subtract(links)
 
         def cut() -> None:
             if is_asking and replica.is_changing_members:
-                self._site.cuts.update(links)
-                self._site.nursery.start_soon(heal)
+                self._world.cuts.update(links)
+                self._world.nursery.start_soon(heal)
             elif is_asking:
                 process.before_call["pwrite"] = cut
 

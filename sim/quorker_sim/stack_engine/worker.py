@@ -83,9 +83,9 @@ class TaskRunner(Holder):
         self.name = name  # by which an operator pauses the worker
         self._checks = checks
         self._recorder = recorder
-        self._knobs = process.site.subject.jobs
+        self._knobs = process.world.subject.jobs
         self.slots_max = self._knobs.slots
-        self._is_disturbed = disturbs_fetches(process.site.case)
+        self._is_disturbed = disturbs_fetches(process.world.case)
         self._runs = PrefetchRuns(self._finish_at_once)
 
     @property
@@ -118,13 +118,13 @@ class TaskRunner(Holder):
     async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /) -> Done | Failure:
         process = self.process
         grant = job.grant
-        is_calm = self.process.site.is_calm
+        is_calm = self.process.world.is_calm
         if grant.task == POISON and self.id > self._knobs.colocated and not is_calm:
             process.restart_seconds = RESTART_SECONDS
             process.kill("is killed by a job")
         async with self.attempt(grant):
             if is_calm and is_cut_short(grant, self._knobs, self._checks.jobs):
-                process.site.note(CUT_SHORT)
+                process.world.note(CUT_SHORT)
             seconds = self.work_seconds(0 if is_calm else self._work_ms(grant) / 1000)
             if run is None or self._knobs.reliable or grant.timeout_ms or not grant.is_prefetched:
                 self._recorder.on_work(grant.token, round(seconds * SECOND))
@@ -146,7 +146,7 @@ class TaskRunner(Holder):
         with process.judging():
             self._checks.on_started(self, grant)
         if grant.is_prefetched:
-            process.site.note("prefetched job started")
+            process.world.note("prefetched job started")
         self.running.append(grant)
         try:
             yield

@@ -15,7 +15,7 @@ from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.cases.subjects import OnCore
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.core_engine.members.membership import check_addresses
 from quorker_sim.core_engine.with_clients import ClientCluster
 from quorker_sim.disks.record_disk import SimDisk

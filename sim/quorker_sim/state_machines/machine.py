@@ -26,7 +26,7 @@ from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.cluster.cases.variants import OF_VERSIONS, turned_into
 from quorker_sim.cluster.generators.cases import Profile, jobs_case
 from quorker_sim.cluster.generators.faults import kinds_of_faults
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.report import report_of
 from quorker_sim.harness.director import Part

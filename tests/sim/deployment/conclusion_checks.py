@@ -72,7 +72,7 @@ def continuing():
     ends = []
 
     def later_verdict(ending):
-        now_ms = ending._site.run_ns() / 1e6
+        now_ms = ending._world.run_ns() / 1e6
         if not ends and (words := verdict(ending)):
             ends.append(End(now_ms, words))
         if not ends and now_ms > ENDLESS_MS:

@@ -17,9 +17,9 @@ def summary_hides_repeats():
 
 def each_line_is_one_failure():
     def is_spared(holder):
-        site = holder._site
-        is_single = len(site.case.plan) <= 1
-        return holder._leases.spares_leases and is_single and holder.process.name not in site.struck
+        world = holder._world
+        is_single = len(world.case.plan) <= 1
+        return holder._leases.spares_leases and is_single and holder.process.name not in world.struck
 
     return patch.object(Holder, "is_spared", property(is_spared))
 

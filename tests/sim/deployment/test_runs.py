@@ -167,7 +167,7 @@ def test_work_that_is_stuck_without_a_reason_breaks_liveness(monkeypatch):
 TROUBLES = {
     "n2 stops": lambda stack: stack.kill("n2"),
     "c1 is frozen": lambda stack: stack.processes["c1"].freeze(),
-    "n1 is cut off from n2": lambda stack: stack.site.cuts.update([(member_id(1), member_id(2))]),
+    "n1 is cut off from n2": lambda stack: stack.world.cuts.update([(member_id(1), member_id(2))]),
     "n2 has a wrong clock": lambda stack: stack.computers["n2"].clock.jump_wall(5),
 }
 
@@ -183,9 +183,9 @@ def test_oracle_rejects_what_no_line_of_the_file_says(trouble, monkeypatch):
 
 
 def test_oracle_rejects_the_operator_of_the_search(monkeypatch):
-    usual = DeploymentRun.troubles_of
+    usual = DeploymentRun.settings_of
     monkeypatch.setattr(
-        DeploymentRun, "troubles_of", lambda *given: replace(usual(*given), tests_changes=True)
+        DeploymentRun, "settings_of", lambda *given: replace(usual(*given), tests_changes=True)
     )
     scenario = file(WRITES, at(2, "kill", member=3), at(4, "replace-member", member=3))
     violations = [run(scenario, seed).violation for seed in range(4)]

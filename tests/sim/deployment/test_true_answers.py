@@ -22,8 +22,8 @@ def test_verdict_names_what_was_not_checked(monkeypatch):
     start = DeploymentRun.run
 
     def run_without_a_check(cluster):
-        cluster.site.leave_unchecked("T3", fill("{} has a slow clock", lane("n2")))
-        cluster.site.leave_unchecked("T3", "of a later reason")
+        cluster.world.leave_unchecked("T3", fill("{} has a slow clock", lane("n2")))
+        cluster.world.leave_unchecked("T3", "of a later reason")
         start(cluster)
 
     monkeypatch.setattr(DeploymentRun, "run", run_without_a_check)

@@ -21,7 +21,7 @@ from quorker_core.session import ClientSession, SessionConfig
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.core_engine.oracles.memory import AT_REST, LogShare, weigh, weigh_at_rest, weigh_client
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster

@@ -24,7 +24,7 @@ errors = {}
 
 async def measure():
     """Note by how many hundredths of a second the wall clock and a sleep of a second are wrong."""
-    true = here().site.seconds
+    true = here().world.seconds
     began = true()
     await asyncio.sleep(1)
     wall = time.time() - EPOCH_MS / 1000 - true()

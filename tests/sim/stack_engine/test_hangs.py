@@ -14,7 +14,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stack_engine import hangs
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.stack_engine.plain_commands import CommandWorkload
@@ -106,7 +106,7 @@ IGNORES_CANCELLATION = """
 import trio
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stories.trace import Trace
 
@@ -117,8 +117,8 @@ async def stubborn():
         except trio.Cancelled:
             pass
 
-run_loop(site := Site(Case(JobsOnStack()), Trace(), JumpingClock()), stubborn)
-print(site.violation)
+run_loop(world := StackWorld(Case(JobsOnStack()), Trace(), JumpingClock()), stubborn)
+print(world.violation)
 """
 
 
@@ -133,7 +133,7 @@ def test_task_that_ignores_its_cancellation_is_abandoned():
 
 def test_hang_after_a_violation_does_not_hide_it(monkeypatch):
     async def fail_and_hang():
-        this_machine().devices.site.fail(ZeroDivisionError("first"))
+        this_machine().devices.world.fail(ZeroDivisionError("first"))
         await wait_shielded()
 
     assert run_beside(monkeypatch, fail_and_hang).violation.detail == "ZeroDivisionError: first"
@@ -160,7 +160,7 @@ def test_ctrl_c_inside_trio_raises_keyboard_interrupt_instead_of_an_internal_err
         raise trio.TrioInternalError from KeyboardInterrupt()
 
     with pytest.raises(KeyboardInterrupt):
-        run_loop(Site(CASE, Trace(), JumpingClock()), main)
+        run_loop(StackWorld(CASE, Trace(), JumpingClock()), main)
 
 
 @pytest.mark.parametrize("colocated", [0, 1], ids=["client", "member"])
@@ -173,7 +173,7 @@ def test_command_that_is_shielded_from_cancellation_fails_when_its_process_is_ki
 
     async def serve(workload, number, process, cluster):
         await cluster.submit(KeepAlive())
-        process.site.nursery.start_soon(kill_soon, process)
+        process.world.nursery.start_soon(kill_soon, process)
         with trio.CancelScope(shield=True), pytest.raises(OperationError) as raised:
             await keep_submitting(cluster)
         outcomes.append(raised.type)

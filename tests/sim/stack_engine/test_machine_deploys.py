@@ -24,7 +24,7 @@ from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.backups import open_bytes
-from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
+from quorker_sim.stack_engine.devices import SECRET, Computer, Process, StackWorld
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
@@ -95,7 +95,7 @@ async def until(condition, what):
 class Deploys:
     def __init__(self, seed, rejoin_if_empty=None):
         self.rejoin_if_empty = rejoin_if_empty
-        self.site = Site(Case(JobsOnStack(), seed, events_max=10**7), Trace(), JumpingClock())
+        self.world = StackWorld(Case(JobsOnStack(), seed, events_max=10**7), Trace(), JumpingClock())
         self.draw = Random(seed)
         self.version = 2 + seed % 2
         self.computers = {node: Computer(member_id(node)) for node in MEMBERS}
@@ -106,16 +106,16 @@ class Deploys:
 
     def run(self, story):
         async def main():
-            async with trio.open_nursery() as self.site.nursery:
-                with self.site.course:
-                    Process(self.site, Computer(client_id(1))).start(partial(self._operate, story))
+            async with trio.open_nursery() as self.world.nursery:
+                with self.world.course:
+                    Process(self.world, Computer(client_id(1))).start(partial(self._operate, story))
                     await trio.sleep_forever()
-                self.site.nursery.cancel_scope.cancel()
+                self.world.nursery.cancel_scope.cancel()
 
-        with self.site.scratch_directory():
-            run_loop(self.site, main)
-        if self.site.violation:
-            raise self.site.violation
+        with self.world.scratch_directory():
+            run_loop(self.world, main)
+        if self.world.violation:
+            raise self.world.violation
 
     async def _operate(self, story, process):
         self.process = process
@@ -123,13 +123,13 @@ class Deploys:
         async with open_client(addresses, secret=SECRET, wait=False) as self.client:
             self.till = MachineConnection(self.client)
             await story(self)
-            self.site.end()
+            self.world.end()
 
     # ------------------------------------------------------------------ members and sales
 
     def start(self, *nodes):
         for node in nodes:
-            self.processes[node] = Process(self.site, self.computers[node])
+            self.processes[node] = Process(self.world, self.computers[node])
             self.processes[node].start(partial(self._serve, node))
 
     async def _serve(self, node, process):
@@ -250,7 +250,7 @@ class Deploys:
                 settings = StorageSettings(
                     SEGMENT_BYTES, reserve_bytes=0, level=store.level, supports=store.level
                 )
-                process = Process(self.site, self.computers[node])
+                process = Process(self.world, self.computers[node])
                 with running_on(process.machine):
                     write_first_state(DATA_DIR, identity, MEMBERS, store, settings)
                 process.kill()

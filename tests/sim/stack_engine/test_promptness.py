@@ -118,7 +118,7 @@ def ask_at(monkeypatch):
 
         def observe_and_ask(conditions):
             observe(conditions)
-            if not answers and conditions._site.run_ns() >= 5e9:
+            if not answers and conditions._world.run_ns() >= 5e9:
                 answers.append(question(conditions))
 
         monkeypatch.setattr(Conditions, "observe", observe_and_ask)

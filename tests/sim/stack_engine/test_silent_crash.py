@@ -6,7 +6,7 @@ from trio.testing import MockClock
 
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
-from quorker_sim.stack_engine.devices import Computer, Process, Site
+from quorker_sim.stack_engine.devices import Computer, Process, StackWorld
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import client_id, member_id
 
@@ -19,10 +19,10 @@ async def hears(socket):
 
 @pytest.mark.parametrize("sends_during_outage", [False, True])
 def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
-    site, server = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer(member_id(1))
+    world, server = StackWorld(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer(member_id(1))
 
     async def main():
-        first, client = Process(site, server), Process(site, Computer(client_id(1)))
+        first, client = Process(world, server), Process(world, Computer(client_id(1)))
         first.listen(1)
         socket = await client.dial(1)
         await socket.send_all(b"before")
@@ -35,22 +35,22 @@ def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
         if sends_during_outage:
             await socket.send_all(b"during")
         assert await hears(socket) == "nothing"
-        Process(site, server)
+        Process(world, server)
         assert await hears(socket) == (b"" if sends_during_outage else "nothing")
         await socket.send_all(b"after")
         assert await hears(socket) == b""
 
-    with site.scratch_directory():
-        trio.run(main, clock=site.clock)
+    with world.scratch_directory():
+        trio.run(main, clock=world.clock)
 
 
 def test_closed_port_resets_waiting_connections_and_refuses_new_ones():
-    site = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0))
+    world = StackWorld(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0))
 
     async def main():
         (port,), client = (
-            Process(site, Computer(member_id(1))).listen(1),
-            Process(site, Computer(client_id(1))),
+            Process(world, Computer(member_id(1))).listen(1),
+            Process(world, Computer(client_id(1))),
         )
         waiting = await client.dial(1)
         await port.aclose()
@@ -58,5 +58,5 @@ def test_closed_port_resets_waiting_connections_and_refuses_new_ones():
         with pytest.raises(ConnectionRefusedError):
             await client.dial(1)
 
-    with site.scratch_directory():
-        trio.run(main, clock=site.clock)
+    with world.scratch_directory():
+        trio.run(main, clock=world.clock)

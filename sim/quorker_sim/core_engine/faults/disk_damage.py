@@ -17,7 +17,7 @@ from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.stories.words import damaged_disk
-from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.driver import SimMember
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.damage import DAMAGE, FilesAtRest
 from quorker_sim.disks.damaged_copies import check_damaged_copy
@@ -33,11 +33,11 @@ from quorker_sim.world.randomness import Stream, mix
 from quorker_sim.world.violation import Violation
 
 
-class LogDamage(Faults[SimWorld, MemberHost]):
+class LogDamage(Faults[SimWorld, SimMember]):
     """Damages the simulated disks that store log records instead of files. Fewer than half of each
     voter set may have lost data at the same time."""
 
-    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, SimMember]) -> None:
         super().__init__(world, nodes)
         self._empty = next(iter(nodes.values())).disk.durable.state
 
@@ -47,14 +47,14 @@ class LogDamage(Faults[SimWorld, MemberHost]):
             FaultKind.WIPE: self.wipe, FaultKind.ROLL_BACK: self.roll_back,
         }  # fmt: skip
 
-    def lose_suffix(self, node: MemberHost, fault: Fault) -> End | None:
+    def lose_suffix(self, node: SimMember, fault: Fault) -> End | None:
         def lose(durable: DurableLog) -> None:
             _damage_files(durable, RecordFiles.with_damaged_log)
             durable.lose_from(durable.last + 1 - fault.amount)
 
         return self._damage(node, fault, lose)
 
-    def spoil_snapshot(self, node: MemberHost, fault: Fault) -> End | None:
+    def spoil_snapshot(self, node: SimMember, fault: Fault) -> End | None:
         def spoil(durable: DurableLog) -> None:
             _damage_files(durable, RecordFiles.with_damaged_snapshot)
             left = DurableLog(replace(durable.hard_state, commit_index=0), SnapshotMeta(), self._empty)
@@ -64,7 +64,7 @@ class LogDamage(Faults[SimWorld, MemberHost]):
 
         return self._damage(node, fault, spoil)
 
-    def wipe(self, node: MemberHost, fault: Fault) -> End | None:
+    def wipe(self, node: SimMember, fault: Fault) -> End | None:
         def wipe(durable: DurableLog) -> None:
             durable.put_back(DurableLog(HardState(), SnapshotMeta(), self._empty))
             durable.files = {}
@@ -72,7 +72,7 @@ class LogDamage(Faults[SimWorld, MemberHost]):
 
         return self._damage(node, fault, wipe)
 
-    def roll_back(self, node: MemberHost, fault: Fault) -> End:
+    def roll_back(self, node: SimMember, fault: Fault) -> End:
         image = node.disk.durable.image()
 
         def put_back(durable: DurableLog) -> None:
@@ -85,7 +85,7 @@ class LogDamage(Faults[SimWorld, MemberHost]):
 
         return end
 
-    def _damage(self, node: MemberHost, fault: Fault, spoil: Callable[[DurableLog], None]) -> End | None:
+    def _damage(self, node: SimMember, fault: Fault, spoil: Callable[[DurableLog], None]) -> End | None:
         """Crash the member and then damage its disk. Damage under a running process is a different
         fault."""
         others = [other for other in self._nodes.values() if other is not node and _may_have_forgotten(other)]
@@ -104,7 +104,7 @@ class LogDamage(Faults[SimWorld, MemberHost]):
         return min((len(voters) for each in known for voters in majorities_of(each) if voters), default=0)
 
 
-def _may_have_forgotten(node: MemberHost) -> bool:
+def _may_have_forgotten(node: SimMember) -> bool:
     loss = max(node.disk.durable.hard_state.forgotten, node.disk.durable.unmarked)
     return loss is not DataLoss.NOTHING or (node.raft is not None and node.raft.rejoining is not None)
 
@@ -124,11 +124,11 @@ def _act_as_operator(disk: SimDisk, fault: Fault) -> None:
     disk.set_rejoin_flag(disk.durable.unmarked is DataLoss.HARD_STATE)
 
 
-class FileFaults(Faults[SimWorld, MemberHost]):
+class FileFaults(Faults[SimWorld, SimMember]):
     """Damages the simulated disks that store files, and lists their members in `damaged`. Each
     member is damaged at most once, so that later damage cannot hide the first."""
 
-    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, SimMember]) -> None:
         super().__init__(world, nodes)
         self._budget = 0 if world.subject.spares else (world.subject.voters - 1) // 2
         self.damaged: list[NodeId] = []
@@ -146,24 +146,24 @@ class FileFaults(Faults[SimWorld, MemberHost]):
             FaultKind.ROLL_BACK: self.roll_back,
         }  # fmt: skip
 
-    def file_error(self, node: MemberHost, _: Fault) -> None:
+    def file_error(self, node: SimMember, _: Fault) -> None:
         _files_of(node).trouble.failing_write = True
 
-    def file_full(self, node: MemberHost, fault: Fault) -> End:
+    def file_full(self, node: SimMember, fault: Fault) -> End:
         fs = _files_of(node).fs
         fs.capacity = fs.used_bytes + fault.amount
         return lambda: setattr(fs, "capacity", UNLIMITED)
 
-    def file_rot(self, node: MemberHost, fault: Fault) -> End | None:
+    def file_rot(self, node: SimMember, fault: Fault) -> End | None:
         return self._damage(node, fault, DAMAGE[fault.kind])
 
-    def wipe(self, node: MemberHost, fault: Fault) -> End | None:
+    def wipe(self, node: SimMember, fault: Fault) -> End | None:
         if not self._can_afford(node):
             return missed
         self._replace(node, _files_of(node).nothing(), fault, "wiped")
         return None
 
-    def roll_back(self, node: MemberHost, fault: Fault) -> End:
+    def roll_back(self, node: SimMember, fault: Fault) -> End:
         if not self._can_afford(node):
             return missed
         before = _files_of(node).keep()
@@ -191,7 +191,7 @@ class FileFaults(Faults[SimWorld, MemberHost]):
                 entry=last.index,
             )
 
-    def _can_afford(self, node: MemberHost) -> bool:
+    def _can_afford(self, node: SimMember) -> bool:
         """Return whether this member can be damaged without risking committed data. If so, count it
         as damaged."""
         if node.id in self.damaged or len(self.damaged) >= self._budget:
@@ -199,7 +199,7 @@ class FileFaults(Faults[SimWorld, MemberHost]):
         self.damaged.append(node.id)
         return True
 
-    def _damage(self, node: MemberHost, fault: Fault, act: Callable[[FilesAtRest, int], str]) -> End | None:
+    def _damage(self, node: SimMember, fault: Fault, act: Callable[[FilesAtRest, int], str]) -> End | None:
         disk = _files_of(node)
         if not self._can_afford(node):
             return missed
@@ -215,18 +215,18 @@ class FileFaults(Faults[SimWorld, MemberHost]):
             node.crash(fault.for_ns)
         return None
 
-    def _replace(self, node: MemberHost, backup: DiskCopy, fault: Fault, what: str) -> None:
+    def _replace(self, node: SimMember, backup: DiskCopy, fault: Fault, what: str) -> None:
         node.crash(fault.for_ns)
         _files_of(node).put_back(backup, what)
         _act_as_operator(node.disk, fault)
         self._record_damage(node, what)
 
-    def _record_damage(self, node: MemberHost, what: str) -> None:
+    def _record_damage(self, node: SimMember, what: str) -> None:
         self._world.note("disk damaged")
         node.observer.tell(EventKind.NOTE, damaged_disk(what))
 
 
-def _files_of(node: MemberHost) -> FileDisk:
+def _files_of(node: SimMember) -> FileDisk:
     assert isinstance(node.disk, FileDisk)
     return node.disk
 

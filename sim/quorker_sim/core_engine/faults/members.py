@@ -2,7 +2,7 @@
 
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.faults import Fault, FaultKind, Target
-from quorker_sim.core_engine.members.host import MemberHost, leader_of
+from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.sans_io.faults import End, Strike, missed
@@ -15,7 +15,7 @@ from quorker_sim.world.units import MS
 K = FaultKind
 
 
-class MemberFaults(NodeFaults[SimWorld, MemberHost]):
+class MemberFaults(NodeFaults[SimWorld, SimMember]):
     """Adds the faults of a member's process, disk and wall clock."""
 
     def strikes(self) -> dict[FaultKind, Strike]:
@@ -27,7 +27,7 @@ class MemberFaults(NodeFaults[SimWorld, MemberHost]):
             K.WALL_FREEZE: self.wall_freeze, K.WALL_STROBE: self.wall_strobe,
         }  # fmt: skip
 
-    def crash(self, node: MemberHost, fault: Fault) -> End | None:
+    def crash(self, node: SimMember, fault: Fault) -> End | None:
         if node.raft is None:
             return missed
         leader = leader_of(self._nodes)
@@ -37,13 +37,13 @@ class MemberFaults(NodeFaults[SimWorld, MemberHost]):
         node.crash(fault.for_ns)
         return None
 
-    def stop(self, node: MemberHost, fault: Fault) -> End | None:
+    def stop(self, node: SimMember, fault: Fault) -> End | None:
         if node.raft is None:
             return missed
         node.stop(fault.for_ns)
         return None
 
-    def slow_node(self, node: MemberHost, fault: Fault) -> End:
+    def slow_node(self, node: SimMember, fault: Fault) -> End:
         """Slow a node down, so that each event takes it `amount` µs while other events wait."""
         event_ns = max(1, fault.amount) * 1_000
         slot_ns = max(event_ns, MS)
@@ -54,39 +54,39 @@ class MemberFaults(NodeFaults[SimWorld, MemberHost]):
 
         return self._repeat(slot, node.resume)
 
-    def slow_applier(self, node: MemberHost, fault: Fault) -> End:
+    def slow_applier(self, node: SimMember, fault: Fault) -> End:
         node.apply_ns = fault.amount
         return lambda: setattr(node, "apply_ns", self._world.subject.machine.apply_ns)
 
-    def transfer(self, node: MemberHost, fault: Fault) -> None:
+    def transfer(self, node: SimMember, fault: Fault) -> None:
         """Request a leadership transfer. Like an operator, this may address a member that does not
         lead."""
         addressed = self._nodes.get(fault.amount % (len(self._nodes) + 1)) or leader_of(self._nodes)
         if addressed is not None:
             addressed.ask(lambda raft: raft.transfer(node.id))
 
-    def campaign(self, node: MemberHost, _: Fault) -> None:
+    def campaign(self, node: SimMember, _: Fault) -> None:
         node.ask(lambda raft: raft.campaign())
 
-    def snapshot(self, node: MemberHost, _: Fault) -> None:
+    def snapshot(self, node: SimMember, _: Fault) -> None:
         node.ask(lambda _: node.save_snapshot())
 
     # ------------------------------------------------------------------ disks
 
-    def disk_stall(self, node: MemberHost, _: Fault) -> End:
+    def disk_stall(self, node: SimMember, _: Fault) -> End:
         node.disk.stall()
         return node.disk.resume
 
-    def disk_slow(self, node: MemberHost, fault: Fault) -> End:
+    def disk_slow(self, node: SimMember, fault: Fault) -> End:
         node.disk.slowness = fault.amount
         return lambda: setattr(node.disk, "slowness", 1)
 
-    def fsync_error(self, node: MemberHost, _: Fault) -> None:
+    def fsync_error(self, node: SimMember, _: Fault) -> None:
         node.disk.failing = True
 
     # ------------------------------------------------------------------ clocks
 
-    def clock_wrong_for_good(self, node: MemberHost, fault: Fault) -> End:
+    def clock_wrong_for_good(self, node: SimMember, fault: Fault) -> End:
         nodes = list(self._nodes.values()) if fault.target is Target.ALL else [node]
 
         def jump(by_ms: int) -> None:
@@ -96,17 +96,17 @@ class MemberFaults(NodeFaults[SimWorld, MemberHost]):
         jump(fault.amount)
         return lambda: jump(-fault.amount)
 
-    def wall_slew(self, node: MemberHost, fault: Fault) -> End:
+    def wall_slew(self, node: SimMember, fault: Fault) -> End:
         return self._slew(node, fault.amount)
 
-    def wall_freeze(self, node: MemberHost, _: Fault) -> End:
+    def wall_freeze(self, node: SimMember, _: Fault) -> End:
         return self._slew(node, STOPPED_PPM)
 
-    def _slew(self, node: MemberHost, ppm: int) -> End:
+    def _slew(self, node: SimMember, ppm: int) -> End:
         node.clock.set_wall_rate(self._world.kernel.now, ppm)
         return lambda: node.clock.set_wall_rate(self._world.kernel.now, 0)
 
-    def wall_strobe(self, node: MemberHost, fault: Fault) -> End:
+    def wall_strobe(self, node: SimMember, fault: Fault) -> End:
         """Make the node's wall clock jump forward and back by `amount` ms at random moments."""
         draw = Stream(self._world.case.seed, "strobe", fault.at_ns, fault.amount)
         ahead: list[int] = []
@@ -126,13 +126,13 @@ class MemberFaults(NodeFaults[SimWorld, MemberHost]):
         return self._repeat(flip, go_back)
 
 
-class MemberLinkFaults(NetworkFaults[SimWorld, MemberHost]):
+class MemberLinkFaults(NetworkFaults[SimWorld, SimMember]):
     """Adds the faults of links that need Raft's messages or its leader."""
 
     def strikes(self) -> dict[FaultKind, Strike]:
         return super().strikes() | {K.FILTER: self.filter}
 
-    def filter(self, node: MemberHost, fault: Fault) -> End:
+    def filter(self, node: SimMember, fault: Fault) -> End:
         """Loses one kind of message on all links of the target."""
         kind = tuple(FILTERED)[fault.amount % len(FILTERED)]
         hardships = self._world.network.hardships(self._around(node))
@@ -144,7 +144,7 @@ class MemberLinkFaults(NetworkFaults[SimWorld, MemberHost]):
         swallow(1)
         return lambda: swallow(-1)
 
-    def connection_reset(self, node: MemberHost, _: Fault) -> None:
+    def connection_reset(self, node: SimMember, _: Fault) -> None:
         """Also notify the senders."""
         super().connection_reset(node, _)
         others = [other for other in self._nodes.values() if other is not node]
@@ -152,6 +152,6 @@ class MemberLinkFaults(NetworkFaults[SimWorld, MemberHost]):
             if sender.raft is not None:
                 sender.on_connection_lost(receiver.id)
 
-    def _target_now(self, node: MemberHost, fault: Fault) -> MemberHost:
+    def _target_now(self, node: SimMember, fault: Fault) -> SimMember:
         """If the target is "leader", each isolation hits the leader of that moment."""
         return (leader_of(self._nodes) if fault.target is Target.LEADER else None) or node

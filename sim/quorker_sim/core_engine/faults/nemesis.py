@@ -9,19 +9,19 @@ from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.core_engine.faults.disk_damage import FileFaults, LogDamage
 from quorker_sim.core_engine.faults.members import MemberFaults, MemberLinkFaults
-from quorker_sim.core_engine.members.host import MemberHost, leader_of
+from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.sans_io.faults import Strike
 from quorker_sim.sans_io.nemesis import Nemesis
 
 
-class MemberNemesis(Nemesis[MemberHost]):
+class MemberNemesis(Nemesis[SimMember]):
     """Adds the targets "leader" and "holder", and checks the damage of disks."""
 
     def __init__(
         self,
         world: SimWorld,
-        nodes: Mapping[NodeId, MemberHost],
+        nodes: Mapping[NodeId, SimMember],
         others: Mapping[FaultKind, Strike],
         job_holder: Callable[[], int],
     ) -> None:
@@ -40,7 +40,7 @@ class MemberNemesis(Nemesis[MemberHost]):
     def _aimed(self, fault: Fault) -> Fault:
         return replace(fault, client=self._job_holder()) if fault.target is Target.HOLDER else fault
 
-    def _name_of(self, fault: Fault, node: MemberHost) -> str:
+    def _name_of(self, fault: Fault, node: SimMember) -> str:
         if _finds_no_holder(fault):
             return NO_HOLDER
         if fault.kind in OF_CLIENTS and self._world.subject.clients:
@@ -50,7 +50,7 @@ class MemberNemesis(Nemesis[MemberHost]):
     def _strike_of(self, fault: Fault) -> Strike | None:
         return None if _finds_no_holder(fault) else super()._strike_of(fault)
 
-    def _leader(self) -> MemberHost | None:
+    def _leader(self) -> SimMember | None:
         return leader_of(self._nodes)
 
 

@@ -32,7 +32,7 @@ from quorker_sim.cases.faults import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.cluster.stories.words import Forwarded
-from quorker_sim.core_engine.members.host import MemberHost, Performers
+from quorker_sim.core_engine.members.driver import SimMember, Performers
 from quorker_sim.core_engine.members.membership import address_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
@@ -74,7 +74,7 @@ CLAIM_EVERY: Final = 8  # entries between two comparisons of digests; low, becau
 MAINTENANCE_MS: Final = 10  # the interval at which a leader looks for due work
 
 
-class MemberNode(MemberHost):
+class MemberNode(SimMember):
     """Simulates a member. `replica` and `raft` exist while its process runs. Subclasses supply the
     store and check it."""
 
@@ -115,7 +115,7 @@ class MemberNode(MemberHost):
     def check_restored(self, index: int, store: JobStore) -> None:
         """Check a store that was loaded from a snapshot."""
 
-    # ------------------------------------------------------------------ MemberHost
+    # ------------------------------------------------------------------ SimMember
 
     @property
     def applied_index(self) -> int:

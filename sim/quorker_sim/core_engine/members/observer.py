@@ -1,5 +1,5 @@
 """Tells the oracles, the digest, the story (the run's list of events) and the coverage counts about
-each step of a simulated member. It never influences the member, so `host` can be read without
+each step of a simulated member. It never influences the member, so `driver` can be read without
 it."""
 
 from collections.abc import Callable

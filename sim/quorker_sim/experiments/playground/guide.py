@@ -8,7 +8,7 @@ replaced by those of the lesson, so that its later texts stay true.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.experiments.playground.controls import Effect
 from quorker_sim.experiments.playground.session import Playground, VisitorAction
 from quorker_sim.experiments.views import NodeView, view_of

@@ -10,7 +10,7 @@ from quorker_core.raft.messages import NORMAL, AppendResponse, Entry, VoteRespon
 from quorker_sim.cluster.stories.holders import commands_in
 from quorker_sim.cluster.stories.narration.jobs import ShownJob
 from quorker_sim.cluster.stories.narration.sentences import Narration
-from quorker_sim.core_engine.members.host import MemberHost, leader_of
+from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
@@ -49,7 +49,7 @@ def _commands_in(entry: Entry) -> list[c.Command]:
 def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
     now_ns = cluster.world.kernel.now
     network = cluster.world.network
-    views = [view_of(host) for host in cluster.nodes.values()]
+    views = [view_of(member) for member in cluster.nodes.values()]
     first = max(2, max(view.last_index for view in views) - COLUMNS + 1)
     flights = list(narration.in_flight.values())[-ROWS:]
     committed = _committed_from(first, narration)
@@ -112,39 +112,39 @@ def _headline(cluster: AnyPhases, views: list[NodeView]) -> str:
     return f"Member {leader.id} leads term {leader.raft.term}."
 
 
-def _member(host: MemberHost, view: NodeView, now_ns: int) -> Data:
+def _member(member: SimMember, view: NodeView, now_ns: int) -> Data:
     """Describe a member. `timer` is the share of its election timeout that is left."""
-    raft = host.raft
+    raft = member.raft
     timer = 0.0
-    if raft is not None and raft.leader != host.id and (deadline := raft.next_deadline()) is not None:
-        now_ms = host.now_ms if host.paused else host.clock.monotonic_ms(now_ns)
+    if raft is not None and raft.leader != member.id and (deadline := raft.next_deadline()) is not None:
+        now_ms = member.now_ms if member.paused else member.clock.monotonic_ms(now_ns)
         timer = min(1.0, max(0.0, (deadline - now_ms) / raft.randomized_election_timeout))
     return {
-        "id": host.id,
+        "id": member.id,
         "role": "frozen" if view.is_paused else view.role,
         "term": view.term,
         "last_index": view.last_index,
-        "state": _state(host, view),
+        "state": _state(member, view),
         "timer": timer,
-        "is_stalled": host.disk.stalled,
-        "clock_error_ms": host.clock.wall_ms(now_ns) - EPOCH_MS - now_ns // MS,
+        "is_stalled": member.disk.stalled,
+        "clock_error_ms": member.clock.wall_ms(now_ns) - EPOCH_MS - now_ns // MS,
     }
 
 
-def _state(host: MemberHost, view: NodeView) -> str:
+def _state(member: SimMember, view: NodeView) -> str:
     """Return Raft's variables of a member in words."""
     vote = f"Voted for member {view.voted_for}" if view.voted_for else "Has not voted"
     state = f"{vote} in term {view.term}. Knows of commits up to index {view.commit_index}."
-    if host.raft is None or host.raft.leader != host.id or not host.raft.peers:
+    if member.raft is None or member.raft.leader != member.id or not member.raft.peers:
         return state
-    matches = (f"member {peer} up to {host.raft.progress[peer].match_index}" for peer in host.raft.peers)
+    matches = (f"member {peer} up to {member.raft.progress[peer].match_index}" for peer in member.raft.peers)
     return f"{state} Has replicated to {', '.join(matches)}."
 
 
-def _running(host: MemberHost, narration: Narration) -> list[str]:
+def _running(member: SimMember, narration: Narration) -> list[str]:
     """Return the jobs that the member's worker believes it holds."""
     board = narration.board
-    clients: list[Any] = host.colocated if isinstance(host, ReplicaNode) else []
+    clients: list[Any] = member.colocated if isinstance(member, ReplicaNode) else []
     grants = [grant for client in clients for grant in client.in_hand]
     return [f"job {board.names.job(grant.job_id)}, token {board.token(grant.token)}" for grant in grants]
 

@@ -121,7 +121,7 @@ class Engine[S: Session](ABC):
 
     def tell(self, session: S, text: str, traits: Trait = NO_TRAIT, *, is_outlined: bool = True) -> None:
         """Add a line to the story. The outline shows these lines instead of the packets."""
-        self.process.site.tell(
+        self.process.world.tell(
             self.process.name,
             EventKind.NOTE,
             Note(converted(text, harmless), Trait.STATEMENT | traits, f"{session} "),
@@ -146,7 +146,7 @@ class Engine[S: Session](ABC):
             for each in self.sessions:
                 each.receive()
                 if each.inbox:
-                    each.client.host.served_ns = process.site.now_ns()
+                    each.client.host.served_ns = process.world.now_ns()
             due = self.step()
             for each in self.sessions:
                 each.send()

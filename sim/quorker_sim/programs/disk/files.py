@@ -159,7 +159,7 @@ class Descriptor:
                 process.has_disk_error = True
                 process.restart_seconds = RESTART_SECONDS
                 raise error_of(errno.ENOSPC) from None
-            process.site.trace.record(process.site.now_ns(), What.DURABLE, 0, offset, crc32(content))
+            process.world.trace.record(process.world.now_ns(), What.DURABLE, 0, offset, crc32(content))
             self._tell_write(f"writes {shown(content)} to {self._name}")
             if self._flags & SYNCING:
                 self.fsync()
@@ -580,7 +580,7 @@ def _sync(_: object) -> None:
 def _listdir(name: str) -> list[str]:
     """Return the names in an order that the seed decides, as real disks do by a hash."""
     _require(name, is_directory=True)
-    seed = here().site.case.seed
+    seed = here().world.case.seed
     return sorted(overlay.entries(name), key=lambda each: key(seed, "listdir", each))
 
 

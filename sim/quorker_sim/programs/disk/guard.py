@@ -127,7 +127,7 @@ def _end_finalizer(effect: Effect) -> None:
 def _stop_program(process: ProgramProcess, effect: Effect) -> None:
     if _is_in_scratch(process, effect):
         return
-    if current() is not None and not process.site.is_over:
+    if current() is not None and not process.world.is_over:
         refuse(f"would {effect.verb} {effect.target}", REMEDY)
     text = (
         f"{process.name} was kept from {effect} in code that is not simulated, such "
@@ -140,7 +140,7 @@ def _stop_program(process: ProgramProcess, effect: Effect) -> None:
 def _is_in_scratch(process: ProgramProcess, effect: Effect) -> bool:
     with running_on(REAL):  # SQLite reports its files without links, and macOS has one in this path.
         return bool(effect.path) and Path(effect.path).resolve().is_relative_to(
-            process.site.scratch.resolve()
+            process.world.scratch.resolve()
         )
 
 
@@ -160,7 +160,7 @@ def responsible_process() -> ProgramProcess | None:
 def stop_unsimulated_code(target: str) -> None:
     """Keep the caller from reaching `target` if it works for a program outside the simulation: in
     the import of a shared module, in an empty context, or in a finalizer at the end of the run."""
-    if (process := _importer.get()) is not None and not process.site.is_over:
+    if (process := _importer.get()) is not None and not process.world.is_over:
         place = "while it imports a shared module"
         remedy = "name the program by its file, and an installed package in `own_packages`"
     elif (process := TURNS.process_of_thread()) is not None:

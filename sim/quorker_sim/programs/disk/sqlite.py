@@ -171,7 +171,7 @@ class _Connection(sqlite3.Connection):
         _Connection.set_authorizer(self, self._own_authorizer)  # A constructor may have set one.
         _replace_functions(self, process)
         self._narrator = partial(_narrate, process)
-        if process.site.trace.story is not None:
+        if process.world.trace.story is not None:
             self.set_trace_callback(self._narrator)
         if unsynced is not None:
             unsynced.set_level(self, self._sync_level() if self._has_set_syncs else FULL)
@@ -384,9 +384,9 @@ class _Connection(sqlite3.Connection):
         self._require_use()
 
     def _repeat_while_busy(self, call: Callable[[], T], *, may_wait: bool) -> T:
-        site = self._process.site
+        world = self._process.world
         results = list[T]()
-        deadline = site.seconds() + duration_of(self._busy_seconds)
+        deadline = world.seconds() + duration_of(self._busy_seconds)
 
         def attempt() -> bool:
             self._require_use()
@@ -395,7 +395,7 @@ class _Connection(sqlite3.Connection):
                     results.append(call())
                 except sqlite3.OperationalError as error:
                     is_busy = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_BUSY
-                    if not is_busy or not may_wait or site.seconds() >= deadline:
+                    if not is_busy or not may_wait or world.seconds() >= deadline:
                         raise
                     del statements[-1:]  # The program runs it only once.
             return bool(results)
@@ -455,7 +455,7 @@ def _narrate(process: ProgramProcess, sql: str) -> None:
         shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:half]}...{text[-half:]}"
         kind = EventKind.READ if text.lower().startswith("select") else EventKind.PERSIST
         statement = Note(tagged(Tag.REQUEST, shown), Trait.STATEMENT, "SQL: ")
-        process.site.tell(process.name, kind, statement, outlined=int(process.up.is_set()))
+        process.world.tell(process.name, kind, statement, outlined=int(process.up.is_set()))
 
 
 # ---------------------------------------------------------------------- time and chance in SQL
@@ -515,8 +515,8 @@ def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connect
 
 def _folder_of(process: ProgramProcess) -> Path:
     if process.is_without_hosts:
-        return process.site.scratch / "databases"
-    return process.site.scratch / process.name / "databases"
+        return process.world.scratch / "databases"
+    return process.world.scratch / process.name / "databases"
 
 
 def _file_name(path: str) -> str:
@@ -572,13 +572,13 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> tuple[str, U
 
 def _unsynced_commits(process: ProgramProcess, name: str, file: Path) -> UnsyncedCommits | None:
     """A database that all clients share stands for a server, which no client's crash strikes."""
-    site = process.site
-    if process.is_without_hosts or not site.case.of(SimulationOnStack).subject.loses_commits:
+    world = process.world
+    if process.is_without_hosts or not world.case.of(SimulationOnStack).subject.loses_commits:
         return None
     inode = overlay.inode_of(name)
     if inode.commits is None:
-        seed = key(site.case.seed, "unsynced commits", process.name, os.path.basename(name))
-        inode.commits = UnsyncedCommits(file, seed, site.run_ns)
+        seed = key(world.case.seed, "unsynced commits", process.name, os.path.basename(name))
+        inode.commits = UnsyncedCommits(file, seed, world.run_ns)
     return inode.commits
 
 

@@ -50,7 +50,7 @@ class HostStrike(Strike):
         return [name for name in self._stack.computers if name != self._process.name]
 
     def _clients(self) -> list[ProcessId]:
-        return self._stack.hosts_of_clients
+        return self._stack.processes_of_clients
 
     def _around(self, name: ProcessId) -> list[Link]:
         others = (other for other in self._stack.computers if other != name)

@@ -151,7 +151,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         if self._idle_seconds == math.inf:
             await self.process.sleep_until(self._polling.next_change())
         elif idle_ms := math.ceil((self._idle_seconds - RESOLUTION_SECONDS / 2) * 1000):
-            due_ns = clock.true_ns(clock.monotonic_ms(self.process.site.now_ns()) + idle_ms)
+            due_ns = clock.true_ns(clock.monotonic_ms(self.process.world.now_ns()) + idle_ms)
             await self.process.sleep_until(min(due_ns / SECOND, self._polling.next_change()))
         else:
             if self._polls >= ITERATIONS_OF_POLLING:
@@ -182,15 +182,15 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         """Do nothing, because the debug mode measures real time and checks real threads."""
 
     def _on_poll(self, idle_seconds: float) -> None:
-        site = self.process.site
+        world = self.process.world
         self._idle_seconds = idle_seconds
-        if self._polled_at != (now := site.seconds()):
+        if self._polled_at != (now := world.seconds()):
             self._polled_at = now
             self._polls = 0
         self._polls += 1
         if self._polls > ITERATIONS_MAX:
             detail = f"{self.process.name} never lets time pass at {now:.3f} s{self._spinning}"
-            in_loop(partial(site.fail, Violation("liveness", detail)))
+            in_loop(partial(world.fail, Violation("liveness", detail)))
         if idle_seconds or not self._polls % ITERATIONS_PER_TURN:
             self.stop() if self._is_stepping else block("its event loop", self._rest, self.process.wake)
 

@@ -111,11 +111,11 @@ class DatagramSocket(ProgramSocket):
             raise error_of(errno.EBADF if self._number < 0 else errno.EDESTADDRREQ)
         if len(content) > DATAGRAM_BYTES_MAX:
             raise error_of(errno.EMSGSIZE)
-        if process is not None and not (process.is_dead or process.site.is_over):
+        if process is not None and not (process.is_dead or process.world.is_over):
             count_call(POLLS)
             target = self._describe(address)
             process.errors.evidence.datagrams[f"to {target}"] += 1
-            process.site.tell(
+            process.world.tell(
                 process.name, EventKind.NOTE, f"sends {shown(content)} by UDP to {target}: dropped"
             )
         return len(content)

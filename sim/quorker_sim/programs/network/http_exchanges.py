@@ -39,6 +39,6 @@ def record_sent(process: Process, data: bytes, sender: Hashable, receiver: Hasha
     elif exchange := _unanswered.get(receiver):
         exchange.status = int(start[2][:3])
         exchange.server = process.session_name
-        exchange.answered_ns = process.site.now_ns()
+        exchange.answered_ns = process.world.now_ns()
         if exchange.status >= 200:  # A status such as 100 precedes the final one.
             del _unanswered[receiver]

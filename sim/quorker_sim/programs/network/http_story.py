@@ -100,10 +100,10 @@ def tell_plain_text(process: ProgramProcess, tls: Any, data: bytes) -> None:
     if START.match(data):
         binding = tls.get_channel_binding()  # Both ends of a connection have the same.
         record_sent(process, data, binding, binding)
-    story = process.site.trace.story
+    story = process.world.trace.story
     if story is None or process.is_dead or not (tls in _OVER_TLS or START.match(data)):
         return
     peer = repr(tls.server_hostname or "its client")[1:-1]
     text = f"encrypts {len(data)} bytes for {peer}"
-    if number := process.site.tell(process.name, EventKind.NOTE, text, https=peer):
+    if number := process.world.tell(process.name, EventKind.NOTE, text, https=peer):
         _OVER_TLS.setdefault(tls, HttpStory()).follow(story[number], data, len(data))

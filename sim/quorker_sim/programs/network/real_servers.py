@@ -80,7 +80,7 @@ class RealServer:
 
     def _receive(self) -> bool:
         """Pass on what the server has sent, and return whether it may send more."""
-        now = self._near.process.site.seconds()
+        now = self._near.process.world.seconds()
         data = None
         with on_real_machine(), suppress(BlockingIOError, TimeoutError):
             self._real.settimeout(STEP_SECONDS if now < self._paced_until else 0)

@@ -246,7 +246,7 @@ class ProgramSocket(socket.socket):
         self.process.host.has_listened = True
         self.process.host.listened_ports.add(self._address[1])
         self.process.errors.incidents.on_listening(
-            self.process.name, self._address[1], self.process.site.now_ns()
+            self.process.name, self._address[1], self.process.world.now_ns()
         )
 
     def accept(self) -> tuple[ProgramSocket, Address]:
@@ -325,15 +325,15 @@ class ProgramSocket(socket.socket):
     def _cannot_reach(self, name: str) -> bool:
         own = self.process.name
         peer = self.process.peers[name]
-        cuts = self.process.site.cuts
+        cuts = self.process.world.cuts
         return bool(cuts[own, peer.name] or cuts[peer.name, own]) or peer.computer.is_silent
 
     async def _dial(self, host: str, port: int, seconds: float) -> None:
         process = self.process
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
-        deadline = process.site.seconds() + seconds
+        deadline = process.world.seconds() + seconds
         process.contacted.add(name)
-        process.errors.incidents.on_dialed(name, port, process.site.now_ns())
+        process.errors.incidents.on_dialed(name, port, process.world.now_ns())
         await trio.sleep(process.network_latency())
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)

@@ -41,7 +41,7 @@ class StartingServers:
         while is_wanted() and self._is_healthy_setup():
             if port in (host := client.peers[name]).listened_ports:
                 return
-            if (host.is_dead and host.restart_seconds is None) or client.site.seconds() >= until:
+            if (host.is_dead and host.restart_seconds is None) or client.world.seconds() >= until:
                 return
             await trio.sleep(POLL_SECONDS)
 

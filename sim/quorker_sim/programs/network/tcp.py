@@ -65,7 +65,7 @@ class Connection(Socket):
         self._reset_at = math.inf  # when a closed peer answers the bytes of this end with a reset
         self._sent_in_vain_at = math.inf
         self._error = errno.ECONNRESET  # to report if the connection breaks; 0 once it is reported
-        self._quiet_since = self._site.seconds()  # for keepalive
+        self._quiet_since = self._world.seconds()  # for keepalive
         self._unanswered = 0  # for keepalive
         self._is_encrypted: bool | None = None
         self._is_within_message = False  # whether the last send took only a part of its data
@@ -123,16 +123,16 @@ class Connection(Socket):
 
     @property
     def _is_cut(self) -> bool:
-        return bool(self._site.cuts[self.other.process.name, self.process.name])
+        return bool(self._world.cuts[self.other.process.name, self.process.name])
 
     @property
     def is_broken(self) -> bool:
-        is_due = min(self._reset_at, self._aborted_at) <= self._site.seconds()
+        is_due = min(self._reset_at, self._aborted_at) <= self._world.seconds()
         return self.is_closed or (is_due and not self._is_cut)
 
     @property
     def can_receive(self) -> bool:
-        if self._probe_at <= self._site.seconds():
+        if self._probe_at <= self._world.seconds():
             in_loop(self._probe)
         return self.is_closed or self._has_stopped_reading or self._is_readable()
 
@@ -140,14 +140,14 @@ class Connection(Socket):
     def can_send(self) -> bool:
         other = self.other
         if other.is_closed and other._unread and self._reset_at == math.inf and not other._is_half_open:
-            sent_at = min(self._sent_in_vain_at, self._site.seconds())
+            sent_at = min(self._sent_in_vain_at, self._world.seconds())
             self._reset_at = sent_at + 2 * self.process.network_latency()
         return self.is_broken or other._unread < WINDOW_BYTES
 
     def next_change(self) -> float:
         """Return when time alone may make this end ready. Call this before waiting for it."""
         self._tell_if_half_open()
-        now = self._site.seconds()
+        now = self._world.seconds()
         times = (self._inbox[0][0] if self._inbox else math.inf, self._reset_at)
         again = now + RETRANSMIT_SECONDS if self._is_cut else math.inf
         return min(self._probe_at, *(due if due > now else again for due in times))
@@ -172,7 +172,7 @@ class Connection(Socket):
     def _probe(self) -> None:
         """Send a keepalive probe, or give up after too many without an answer."""
         peer = self.other.process
-        self._quiet_since = self._site.seconds()
+        self._quiet_since = self._world.seconds()
         if self._unanswered >= self.options[PROBES]:
             self.process.note(EventKind.NOTE, f"gets no answer to its keepalive probes from {peer.name}")
             self._error = errno.ETIMEDOUT
@@ -255,23 +255,23 @@ class Connection(Socket):
             self.process.crash_for(fault)
 
     def _delay_arrivals(self, seconds: float) -> None:
-        self._busy_until = max(self._busy_until, self._site.seconds() + seconds)
+        self._busy_until = max(self._busy_until, self._world.seconds() + seconds)
 
     def _transmit(self, offered: bytes, size: int) -> None:
-        site = self._site
+        world = self._world
         data = offered[:size]
         # OpenSSL has its own random numbers, so encrypted bytes differ from run to run.
-        site.trace.record(
-            site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
+        world.trace.record(
+            world.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
         )
         self.other.arrive(data, self._tell_part(data, offered))
         if self.other.is_closed and not self.other._is_half_open:
-            self._sent_in_vain_at = min(self._sent_in_vain_at, site.seconds())
-        if site.trace.events > site.events_max:
-            site.fail(budget_spent(f"{site.case.events_max} packets by {site.now_ns()} ns"))
+            self._sent_in_vain_at = min(self._sent_in_vain_at, world.seconds())
+        if world.trace.events > world.events_max:
+            world.fail(budget_spent(f"{world.case.events_max} packets by {world.now_ns()} ns"))
 
     def _tell_part(self, data: bytes, offered: bytes) -> Sequence[Sent]:
-        if (story := self._site.trace.story) is None:
+        if (story := self._world.trace.story) is None:
             return ()
         is_outlined = not (self.process.is_service or self.other.process.is_service)
         message = Message(self.other.process.name, self._describe(data, offered, is_outlined=is_outlined))
@@ -280,7 +280,7 @@ class Connection(Socket):
             details["encrypted"] = 1
         if self._is_held:
             details |= {"held": 1, "outlined": 1}
-        sent = self._site.tell(self.process.name, EventKind.SEND, message, **details)
+        sent = self._world.tell(self.process.name, EventKind.SEND, message, **details)
         if sent and is_outlined and not self._is_encrypted:
             self._http.follow(story[sent], offered, len(data), answers_head=self.other._http.asks_for_head)
         self._is_held = False

@@ -102,7 +102,7 @@ class _Channel:
         """Return a function that waits for events. All its calls share one timeout."""
         sock = self._socket
         timeout = sock.gettimeout()
-        now = sock.process.site.seconds
+        now = sock.process.world.seconds
         began = now()
 
         def wait(events: int) -> None:
@@ -194,11 +194,11 @@ def _if_simulated(real: Any, sock: ssl.SSLSocket, /, *args: Any, **named: Any) -
 def _for_openssl(path: Any) -> Any:
     """Return a real file with the content that the program sees at `path`."""
     content = _content_of(path)
-    site = here().site
+    world = here().world
     with running_on(REAL):
         if content is None or content == _content_of(path):
             return path
-        (copy := Path(site.scratch, f"{sha256(content).hexdigest()}.pem")).write_bytes(content)
+        (copy := Path(world.scratch, f"{sha256(content).hexdigest()}.pem")).write_bytes(content)
         return copy
 
 

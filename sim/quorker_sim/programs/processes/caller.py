@@ -89,7 +89,7 @@ class Caller:
     ) -> None:
         recorded.set(exchanges)
         process = self._process
-        site = self._process.site
+        world = self._process.world
         errors = self._stack.errors
         is_checking = self._cluster.is_checking and not self._is_repeating
         must_end = is_checking and seconds >= HANG_SECONDS and not errors.expects_timeouts
@@ -110,28 +110,28 @@ class Caller:
             ended = None, Unknown(f"the function raised {error_repr(error)}")
             ended[1].__cause__ = error
             ended[1].add_note(class_and_line(leaves_of(error)[0]))
-        if done in self._open and not site.is_over:
-            site.trace.record(site.now_ns(), What.CLIENT, 0, ended[1] is None)
+        if done in self._open and not world.is_over:
+            world.trace.record(world.now_ns(), What.CLIENT, 0, ended[1] is None)
             self._open.remove(done)
             done(*ended)
 
     def _on_timeout(self, place: str, seconds: float, *, must_end: bool) -> None:
         process = self._process
-        site = self._process.site
+        world = self._process.world
         where = f"; it waits in {place}" if place else ""
         process.tell(f"gives up a call after {seconds:g} s{where}")
         if must_end and not process.is_dead:
             tell_waits(self._stack, known=place)
             detail = f"a call of {process.name} in `check` does not end within {seconds:g} s{where}"
-            site.fail(Violation(ANSWERED, f"{detail}: {IF_INTENDED}", blames=process.name))
+            world.fail(Violation(ANSWERED, f"{detail}: {IF_INTENDED}", blames=process.name))
         # Drawn faults come with a slow network, and a short call may be a poll.
         least = HANG_SECONDS if self._cluster.is_checking else TIMEOUT_MS / 1000
         errors = self._stack.errors
-        is_unexpected = seconds >= least and not (site.case.plan or errors.expects_timeouts)
+        is_unexpected = seconds >= least and not (world.case.plan or errors.expects_timeouts)
         if is_unexpected and errors.is_undisturbed(process):
             event = f"{process.name} gives up a call after {seconds:g} s{f' in {place}' if place else ''}"
             errors.incidents.add(process, event, f"raise `timeout_ms`, or, {IF_INTENDED}", is_symptom=True)
-        errors.incidents.on_abandoned(site.now_ns())
+        errors.incidents.on_abandoned(world.now_ns())
 
     def _on_died(self) -> None:
         while self._open:
@@ -190,4 +190,4 @@ def tell_waits(stack: ProgramStack, known: str = "") -> None:
         places = Counter(sorted(place for place in map(place_of, stacks) if place not in ("", known)))
         for place, number in places.most_common(PLACES_MAX):
             text = f"has {number} tasks that wait" if number > 1 else "waits"
-            stack.site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
+            stack.world.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)

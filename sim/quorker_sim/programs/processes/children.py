@@ -24,7 +24,7 @@ class ChildProcess(ProgramProcess):
     """Runs one of the programs of `host`."""
 
     def __init__(self, host: ProgramProcess, program: NamedProgram) -> None:
-        shared = host.site, host.computer, host.peers, host.data_dir, host.errors, host.memories, host.steps
+        shared = host.world, host.computer, host.peers, host.data_dir, host.errors, host.memories, host.steps
         super().__init__(*shared, is_client=False)
         self.host = host
         self.program = program
@@ -66,7 +66,7 @@ class ChildProcess(ProgramProcess):
         words = how if isinstance(how, str) else how.words
         host.note(EventKind.NOTE, f"has a process that {words}: `{self.program}`")
         self.is_dead = True
-        self.site.frozen.add(self)
+        self.world.frozen.add(self)
         self.files = Directory(self.files.image())  # for what it still writes
         self.inodes = {**self.inodes}
         for port in [port for port, socket in self.ports.items() if socket.process is self]:

@@ -30,7 +30,7 @@ from quorker_sim.programs.threading.locks import release_all
 from quorker_sim.programs.threading.threads import as_main_thread, in_thread
 from quorker_sim.programs.verdict.errors import ErrorJudge
 from quorker_sim.programs.verdict.outages import is_of_outage
-from quorker_sim.stack_engine.devices import Computer, Process, Site
+from quorker_sim.stack_engine.devices import Computer, Process, StackWorld
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stories.events import ENDS
@@ -81,8 +81,8 @@ class ProgramStack(Stack):
 
     steps: StepFaults
 
-    def __init__(self, installation: Installation, serve: Serve, site: Site, knobs: JobsKnobs) -> None:
-        super().__init__(site, replace(knobs, colocated=0) if installation.mains else knobs)
+    def __init__(self, installation: Installation, serve: Serve, world: StackWorld, knobs: JobsKnobs) -> None:
+        super().__init__(world, replace(knobs, colocated=0) if installation.mains else knobs)
         self.installation = installation
         self.hosts = [*map(ProcessId, installation.mains)]
         self.errors = ErrorJudge(installation.expected_errors, self.hosts)
@@ -107,7 +107,7 @@ class ProgramStack(Stack):
         for name in names:
             if name not in self.hosts and name.is_member:
                 super().start(name)
-            elif not self.site.is_over and (name not in self.processes or self.processes[name].is_dead):
+            elif not self.world.is_over and (name not in self.processes or self.processes[name].is_dead):
                 process = self._new_process(ProgramProcess, self.computers[name])
                 self.processes[name] = process
                 process.start(partial(self._main, 0 if name in self.hosts else name.number))
@@ -115,7 +115,7 @@ class ProgramStack(Stack):
 
     def _new_process(self, kind: type[P], computer: Computer) -> P:
         process = kind(
-            self.site,
+            self.world,
             computer,
             self._peers,
             self.installation.data_dir,
@@ -218,7 +218,7 @@ class ProgramStack(Stack):
         listened before its restart, or its first start has used a service within `quiet_ns`."""
         hosts = (self._peers[name] for name in self.hosts if self.engines)
         return any(
-            each.is_server or (not self.site.is_calm and self.site.now_ns() - each.served_ns < quiet_ns)
+            each.is_server or (not self.world.is_calm and self.world.now_ns() - each.served_ns < quiet_ns)
             for each in hosts
             if not each.has_listened and (not each.is_dead or each.restart_seconds is not None)
         )
@@ -248,7 +248,7 @@ class ProgramStack(Stack):
             self.memories.use(loop.process.memory)
             with TURNS.given_to(loop.process):
                 loop.unwind()
-        for process in [*self.site.frozen]:
+        for process in [*self.world.frozen]:
             process.resume()
 
     def drop_objects(self) -> None:

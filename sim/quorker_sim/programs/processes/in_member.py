@@ -35,7 +35,7 @@ class Guest(ProgramProcess):
 
         self._member = member
         member.guest = self
-        folder = self.site.scratch / f"{self.name}-guest"
+        folder = self.world.scratch / f"{self.name}-guest"
         self.history = HistoryDisk(folder)  # Its end must not cut the power of the member's history.
         if (pump := node.own.on_alone) is not None:
             node.own.on_alone = partial(self._as_member, pump)

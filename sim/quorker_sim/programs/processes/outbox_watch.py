@@ -74,7 +74,7 @@ class OutboxWatch:
             return real(relay)  # This is the relay of `app.testing()`.
         empty_ns = self._empty_ns.setdefault((self._table_of(outbox), here()), {})
         empty_ns.setdefault(outbox, 0)
-        began_ns = here().site.now_ns()
+        began_ns = here().world.now_ns()
         if not (rows := real(relay)) and not relay.over_quota:
             empty_ns[outbox] = began_ns
         return rows

@@ -36,7 +36,7 @@ from quorker_sim.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.programs.time.standstill import LIMITS, POLLS, Standstill
 from quorker_sim.programs.time.timeouts import duration_of
 from quorker_sim.programs.verdict.errors import ErrorJudge
-from quorker_sim.stack_engine.devices import Computer, Directory, Process, Site
+from quorker_sim.stack_engine.devices import Computer, Directory, Process, StackWorld
 from quorker_sim.stack_engine.disk_errors import fail_next
 from quorker_sim.stack_engine.threads import (
     SimulatedThread,
@@ -74,7 +74,7 @@ class ProgramProcess(Process):
 
     def __init__(
         self,
-        site: Site,
+        world: StackWorld,
         computer: Computer,
         peers: Mapping[str, ProgramProcess],
         data_dir: str,
@@ -84,7 +84,7 @@ class ProgramProcess(Process):
         *,
         is_client: bool,
     ):
-        super().__init__(site, computer)
+        super().__init__(world, computer)
         self.steps = steps
         self.on_moment = steps.log.add_moment
         self.is_client = is_client
@@ -115,7 +115,7 @@ class ProgramProcess(Process):
         self.threads: dict[threading.Thread, SimulatedThread] = {}  # in the order of their starts
         self.pools = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]()
         self.trio_threads = trio.CapacityLimiter(TRIO_THREADS)
-        self.pauses = Random(key(site.case.seed, "threads", self.name, computer.starts))
+        self.pauses = Random(key(world.case.seed, "threads", self.name, computer.starts))
         self.memory: Memory | None = None  # None means the shared modules.
         self.up = trio.Event()  # set when the program has started, and waits for the first time
         self.has_foreign_jobs = False  # whether this is a client whose worker runs the hosts' jobs
@@ -125,7 +125,7 @@ class ProgramProcess(Process):
         self._waiting: list[trio.CancelScope] = []
         self._left_behind: Directory | None = None
         earlier = peers.get(self.name)
-        self.started_ns = site.now_ns()
+        self.started_ns = world.now_ns()
         self.has_listened = False
         self.listened_ports: set[int] = set()
         self.contacted: set[str] = set()  # the computers to which it has connected or sent
@@ -152,7 +152,7 @@ class ProgramProcess(Process):
     def note(self, kind: EventKind, what: str | EventData) -> None:
         """Add an event to the run's story, including its outline."""
         if not self.is_dead:
-            self.site.tell(self.name, kind, what, outlined=1)
+            self.world.tell(self.name, kind, what, outlined=1)
 
     def own_memory(self) -> Memory:
         """Give the process its own memory if it has none. Call this in a thread of the process."""
@@ -170,12 +170,12 @@ class ProgramProcess(Process):
         details = {"outlined": 1} if self.up.is_set() else {"banner": 1}
         for line in filter(str.strip, text.expandtabs().splitlines()):
             printed = Note(harmless(line), Trait.PRINTED, "prints: ")
-            self.site.tell(self.name, EventKind.NOTE, printed, NOTHING, **details)
+            self.world.tell(self.name, EventKind.NOTE, printed, NOTHING, **details)
 
     # ------------------------------------------------------------------ life and death
 
     def start(self, main: Callable[[Process], Awaitable[None]]) -> None:
-        self.site.tell(self.name, EventKind.START, "starts")
+        self.world.tell(self.name, EventKind.START, "starts")
         self.spawn(partial(main, self))
 
     def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -191,7 +191,7 @@ class ProgramProcess(Process):
                 await self._supervised(work)
 
         with running_on(self.machine):
-            self.site.nursery.start_soon(run)
+            self.world.nursery.start_soon(run)
 
     async def _supervised(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -210,9 +210,9 @@ class ProgramProcess(Process):
         files = self.files
         before = self.files.image()
         databases = {name: each.commits for name, each in self.inodes.items() if each.commits}
-        cut = databases if how == POWER_LOSS and not self.site.is_over else {}
+        cut = databases if how == POWER_LOSS and not self.world.is_over else {}
         rollbacks = {name: each.draw_rollback() for name, each in cut.items()}
-        self.site.frozen.add(self)
+        self.world.frozen.add(self)
         Context().run(super().kill, how)  # Tasks that this starts must not belong to the dead process.
         self.files = Directory(before)  # takes whatever the process still writes
         self._left_behind = None if how == POWER_LOSS else files
@@ -231,7 +231,7 @@ class ProgramProcess(Process):
         if back:
             lines.append(f"has {', '.join(back)} again, because a removal or a rename was not synced")
         for line in lines:
-            self.site.tell(self.name, EventKind.NOTE, line, outlined=1)
+            self.world.tell(self.name, EventKind.NOTE, line, outlined=1)
         self.lost_files = [*rollbacks, *lost, *back] or self.lost_files
 
     def drop_objects(self) -> None:
@@ -245,7 +245,7 @@ class ProgramProcess(Process):
             child.drop_objects()
 
     def resume(self) -> None:
-        if not self.is_dead or self.site.is_over:
+        if not self.is_dead or self.world.is_over:
             super().resume()
 
     def stop(self, restart_seconds: float) -> None:
@@ -295,15 +295,15 @@ class ProgramProcess(Process):
 
     def fault_at(self, step: Step, *, has_link: bool = True) -> Fault | None:
         """Count a step, and return the fault that the caller must perform there."""
-        if self.is_dead or self.site.is_over:
+        if self.is_dead or self.world.is_over:
             return None
         due = self.steps.reach(
-            step, self.name, self.site.now_ns(), is_client=self.is_client, has_link=has_link
+            step, self.name, self.world.now_ns(), is_client=self.is_client, has_link=has_link
         )
         if due is None:
             return None
-        self.site.struck.add(self.name)
-        self.site.tell(NEMESIS, EventKind.FAULT, due.start, node=0, host=self.name, **due.details)
+        self.world.struck.add(self.name)
+        self.world.tell(NEMESIS, EventKind.FAULT, due.start, node=0, host=self.name, **due.details)
         if due.fault.kind in OF_DISKS:
             fail_next(self.host, due.fault.kind)  # The caller is about to make that call.
             return None
@@ -330,7 +330,7 @@ class ProgramProcess(Process):
     def wake(self, at: float = -math.inf) -> None:
         """Let all that sleep in this process look at their sockets again, at the time `at`."""
         for scope in self._waiting:
-            scope.deadline = min(scope.deadline, max(at, self.site.seconds()))
+            scope.deadline = min(scope.deadline, max(at, self.world.seconds()))
         for child in self.children:
             child.wake(at)
 
@@ -381,7 +381,7 @@ def block_for(what: str, wait: Callable[[], Awaitable[object]], timeout: float |
     handler that raises no error, `wait` starts again for the rest of the time."""
     if timeout is not None and timeout < 0:
         raise ValueError("timeout must be non-negative")
-    now = here().site.seconds
+    now = here().world.seconds
     deadline = now() + duration_of(timeout)
 
     async def wait_in(scope: trio.CancelScope) -> bool:
@@ -403,7 +403,7 @@ def block_for(what: str, wait: Callable[[], Awaitable[object]], timeout: float |
 def count_call(kind: str) -> None:
     """Count a call that a loop may spin on, and fail the run if there are too many."""
     process = here()
-    if not process.standstill.is_too_many(kind, now := process.site.seconds()) or not has_turn():
+    if not process.standstill.is_too_many(kind, now := process.world.seconds()) or not has_turn():
         return
     place = place_of_call(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
     detail = (
@@ -411,7 +411,7 @@ def count_call(kind: str) -> None:
         f"{place}. Code takes no simulated time, so let the loop sleep, or give its call a positive timeout"
     )
     process.standstill = Standstill()  # Its `finally` blocks may read the clock.
-    in_loop(partial(process.site.fail, Violation("liveness", detail)))
+    in_loop(partial(process.world.fail, Violation("liveness", detail)))
     if is_simulated_thread():
         call_in_loop(trio.sleep_forever)  # The end of the run cancels this, or abandons the thread.
     raise ProcessCrashed
@@ -423,5 +423,5 @@ def refuse(act: str, remedy: str) -> NoReturn:
     process = here()
     place = place_of_call(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
     violation = Violation(STAYING, f"{process.name} {act} {place}: {remedy}")
-    in_loop(partial(process.site.fail, violation))
+    in_loop(partial(process.world.fail, violation))
     raise violation

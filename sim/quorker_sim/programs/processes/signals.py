@@ -35,7 +35,7 @@ class _Timer:
     """Calls `ring` after `seconds`, and then after each `interval` unless that is 0."""
 
     def __init__(self, seconds: float, interval: float, ring: Callable[[], None]) -> None:
-        self._now = here().site.seconds
+        self._now = here().world.seconds
         self._interval = interval
         self._ring = ring
         self._due = self._now() + duration_of(seconds)

@@ -133,20 +133,20 @@ class WatchedConnection:
 
     def _pause(self, host: ProgramProcess, fault: Fault) -> None:
         host.freeze()
-        self._end_later(fault, host.site.overlaps.begin(fault.kind, host.name, host.resume))
+        self._end_later(fault, host.world.overlaps.begin(fault.kind, host.name, host.resume))
 
     def _hold(self, process: ProgramProcess, fault: Fault) -> None:
         """Hold all that the computer sends to the members, so that its calls keep their order."""
         links = [(process.name, member) for member in self._stack.members]
-        process.site.cuts.update(links)
-        self._end_later(fault, partial(process.site.cuts.subtract, links))
+        process.world.cuts.update(links)
+        self._end_later(fault, partial(process.world.cuts.subtract, links))
 
     def _end_later(self, fault: Fault, end: Callable[[], None]) -> None:
-        site = self._process.site
-        end_at = site.seconds() + fault.for_ns / SECOND
+        world = self._process.world
+        end_at = world.seconds() + fault.for_ns / SECOND
 
         async def wait_and_end() -> None:
             await trio.sleep_until(end_at)
             end()
 
-        Context().run(site.nursery.start_soon, wait_and_end)  # The task belongs to no process.
+        Context().run(world.nursery.start_soon, wait_and_end)  # The task belongs to no process.

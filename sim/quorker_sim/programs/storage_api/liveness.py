@@ -21,7 +21,7 @@ from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING, SCH
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.programs.storage_api.story import commands_in
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.violation_words import Phrase
 
 PATIENCE: Final = 0.8  # the share of the recovery's time
@@ -65,11 +65,11 @@ def is_of_api(store: JobStore, job: Job) -> bool:
 class StorageJobs:
     """Follows the jobs that programs have created with the storage API."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, world: StackWorld) -> None:
+        self._world = world
         self._asked: dict[int, set[str]] = {}  # by lease, all queues that its fetch has named
         self._busy_ns: dict[str, int] = {}  # by queue, when one of its servers last had a job
-        self._patience_ns = site.case.calm_ns * PATIENCE
+        self._patience_ns = world.case.calm_ns * PATIENCE
         self._began_ns = 0
         self._since_ns: dict[Waiting, int] = {}
         self._judged_since_ns: dict[str, int] = {}  # by job, wherever it has been
@@ -84,14 +84,14 @@ class StorageJobs:
 
     def _note_busy_servers(self) -> None:
         for queues in self._asked.values():
-            self._busy_ns |= dict.fromkeys(queues, self._site.now_ns())
+            self._busy_ns |= dict.fromkeys(queues, self._world.now_ns())
 
     def begin_recovery(self) -> None:
-        self._began_ns = self._site.now_ns()
+        self._began_ns = self._world.now_ns()
 
     def missing(self, store: JobStore) -> str:
         """Return what the recovery still waits for, or ""."""
-        now_ns = self._site.now_ns()
+        now_ns = self._world.now_ns()
         self._note_busy_servers()
         self._since_ns = {each: self._since_ns.get(each, now_ns) for each in self._waiting(store)}
         judged = [each for each in self._since_ns if each.is_judged]

@@ -47,7 +47,7 @@ class StorageStory:
         self._sent = set[str]()  # quorker's own code sends commands of this API too
         self._resources = set[str]()
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._jobs = set[str]()
         self._fetched: dict[int, str] = {}  # the job of each token, also after its lease
         self._leases: dict[int, _Held] = {}
@@ -63,7 +63,7 @@ class StorageStory:
     def _tell(self, who: str, words: str, traits: Trait = NO_TRAIT, **details: Any) -> None:
         note = Note(converted(words, harmless), Trait.STATEMENT | Trait.STORAGE | traits)
         details = {"outlined": 1, "session": who, **details}
-        self._site.tell(who, EventKind.NOTE, note, **details)
+        self._world.tell(who, EventKind.NOTE, note, **details)
 
     def _tell_caller(self, process: Process, words: str, traits: Trait = NO_TRAIT) -> None:
         if not process.is_dead:
@@ -72,13 +72,13 @@ class StorageStory:
     # ------------------------------------------------------------------ the side of the caller
 
     def on_send(self, command: c.Command) -> None:
-        if self._site.trace.story is not None:
+        if self._world.trace.story is not None:
             self._sent.add(repr(command))
             if isinstance(command, c.AcquireLock):
                 self._resources.add(command.resource)
 
     def on_read(self, process: Process, name: str, args: Mapping[str, Decoded], value: Decoded) -> None:
-        if self._site.trace.story is not None:
+        if self._world.trace.story is not None:
             asked = self._words.read(name, args)
             request = Text(asked, tag=Tag.REQUEST, value=str(asked))
             words = fill("reads {}: {}", request, self._words.answer(name, value))

@@ -121,7 +121,7 @@ class LongPauses:
         process = current() if is_simulated_thread() else None
         if process is None or not self._may_pause(process):
             return True
-        visits = _visits_at(process.site.now_ns())
+        visits = _visits_at(process.world.now_ns())
         place = id(frame.f_code), frame.f_lasti
         if visits[place] >= VISITS_MAX:
             visits[place] += 1
@@ -137,7 +137,7 @@ class LongPauses:
     def _may_pause(self, process: ProgramProcess) -> bool:
         if process not in self._threaded or process in self._worker_processes:
             return False
-        if process.is_dead or process.site.is_over or is_collecting():
+        if process.is_dead or process.world.is_over or is_collecting():
             return False
         if not getattr(this_thread, "is_main", False):
             return True
@@ -195,11 +195,11 @@ def _is_cached(frame: FrameType) -> bool:
 
 def _pause_if_due(process: ProgramProcess, frame: FrameType) -> None:
     """The pause is optional, so that an event loop which needs a lock of this thread can end it."""
-    site = process.site
+    world = process.world
     due = process.steps.reach(
         Step.SWITCH_POINT,
         process.name,
-        site.now_ns(),
+        world.now_ns(),
         is_client=process.is_client,
         function=frame.f_code.co_qualname,
     )
@@ -207,8 +207,8 @@ def _pause_if_due(process: ProgramProcess, frame: FrameType) -> None:
         return
     line = line_with_caller(walk_stack(frame))
     start = due.start._replace(words=fill("{} at {}", due.start.words, line))
-    site.struck.add(process.name)
-    site.tell(NEMESIS, EventKind.FAULT, start, node=0, host=process.name, **due.details)
+    world.struck.add(process.name)
+    world.tell(NEMESIS, EventKind.FAULT, start, node=0, host=process.name, **due.details)
     process.main_thread.pausing(partial(call_in_loop, Nap(due.fault.for_ns / SECOND, is_optional=True)))
     if process.is_dead:
         die()

@@ -81,9 +81,9 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
     """Repeat `attempt` after each `wake(thing)`, and return whether it succeeded within
     `seconds`."""
     process = here()
-    deadline = process.site.seconds() + duration_of(seconds)
+    deadline = process.world.seconds() + duration_of(seconds)
     while not attempt():
-        if (left := deadline - process.site.seconds()) <= 0:
+        if (left := deadline - process.world.seconds()) <= 0:
             count_call(LOOKS)
             return False
         if not is_simulated_thread() and _hurry_or_die(process):

@@ -80,7 +80,7 @@ def _on_stuck(process: ProgramProcess, frame: FrameType, spins: bool) -> None:
         problem = f"has had almost no CPU time for {PATIENCE_SECONDS} s of real time"
         remedy = "replace a call that really blocks by a fake, or check whether the machine is overloaded"
     detail = f"a thread of {process.name} {problem}, at {users_line(walk_stack(frame))}: {remedy}"
-    process.site.fail(Violation("programs stay in the simulation", detail))
+    process.world.fail(Violation("programs stay in the simulation", detail))
 
 
 def _start(_: object, thread: threading.Thread) -> None:

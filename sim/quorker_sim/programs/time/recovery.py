@@ -13,13 +13,13 @@ def tell_wrong_clocks(stack: ProgramStack) -> None:
     """Tell which clocks are wrong from the start, because no fault announces them."""
     for name, computer in stack.computers.items():
         if errors := computer.clock.errors():
-            stack.site.tell(name, EventKind.NOTE, f"has a clock that {errors}", outlined=1)
+            stack.world.tell(name, EventKind.NOTE, f"has a clock that {errors}", outlined=1)
 
 
 def reset_clocks(stack: ProgramStack, injected: Iterable[Fault]) -> None:
     """Give each host and client the true rate and the true time. Beside an App, the recovery of
     the cluster sets the wall clocks instead, because its jobs must become due."""
-    site = stack.site
+    world = stack.world
     kept = _injected_jumps(injected)
     for name, process in stack.processes.items():
         if not isinstance(process, ProgramProcess):
@@ -28,10 +28,10 @@ def reset_clocks(stack: ProgramStack, injected: Iterable[Fault]) -> None:
         error_ms = 0 if stack.installation.has_cluster else clock.wall_offset_ms - kept[name]
         if error_ms or clock.rate_ppm:
             jump = f", by {-error_ms:+} ms" if error_ms else ""
-            site.tell(name, EventKind.NOTE, f"gets its clock corrected{jump}", outlined=1)
+            world.tell(name, EventKind.NOTE, f"gets its clock corrected{jump}", outlined=1)
         clock.jump_wall(-error_ms)
         if clock.rate_ppm:
-            clock.set_rate(site.now_ns(), 0)
+            clock.set_rate(world.now_ns(), 0)
             process.wake()  # Its timers are due at other true times.
 
 

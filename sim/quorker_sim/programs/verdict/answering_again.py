@@ -55,7 +55,7 @@ class Recovery:
         return None
 
     async def _confirm(self, client: int, suspects: Sequence[str]) -> Violation | None:
-        began_ns = self._stack.site.now_ns()
+        began_ns = self._stack.world.now_ns()
         failures = [await self._repeat(client, self._working[name]) for name in suspects]
         if not any(failures):
             return None
@@ -121,7 +121,7 @@ class Recovery:
 
 def patience_of(stack: ProgramStack) -> int:
     """Return the nanoseconds for which calls are repeated."""
-    return max(PATIENCE_NS, stack.site.case.calm_ns)
+    return max(PATIENCE_NS, stack.world.case.calm_ns)
 
 
 async def lasting_failure[T](
@@ -129,7 +129,7 @@ async def lasting_failure[T](
 ) -> T | None:
     """Call `repeat` while it returns a failure, and return the one that outlasts the patience."""
     pause_seconds = PAUSE_SECONDS
-    while (failure := await repeat()) is not None and stack.site.now_ns() - began_ns < patience_of(stack):
+    while (failure := await repeat()) is not None and stack.world.now_ns() - began_ns < patience_of(stack):
         await trio.sleep(pause_seconds)
         pause_seconds *= 2
     return failure

@@ -62,7 +62,7 @@ class Incidents:
 
     def add(self, process: Process, event: str, remedy: str, *, is_symptom: bool = False) -> None:
         text = harmless(f"before any fault, {event}: {remedy}")
-        self._incidents.append(Incident(process.site.now_ns(), process.name, text, is_symptom))
+        self._incidents.append(Incident(process.world.now_ns(), process.name, text, is_symptom))
 
     def on_dialed(self, host: str, port: int, now_ns: int) -> None:
         self._dialed.setdefault((host, port), now_ns)

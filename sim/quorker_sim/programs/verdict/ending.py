@@ -17,7 +17,7 @@ from quorker_sim.world.violation import Violation
 async def judge_ending(stack: ProgramStack, cluster: SimulatedCluster, callers: Mapping[int, Caller]) -> None:
     """Fail the run for a forgotten error, an incident, or a server that does not recover."""
     errors = stack.errors
-    site = stack.site
+    world = stack.world
     errors.judge_tasks()
     errors.expect_all()
     errors.evidence = Evidence()  # What follows does not belong in the summary.
@@ -26,9 +26,9 @@ async def judge_ending(stack: ProgramStack, cluster: SimulatedCluster, callers: 
         await trio.sleep_until(START_SECONDS)  # A short run can end before a server listens.
         incident = errors.incidents.first()
     if incident is not None:
-        site.fail(Violation(WORKING, incident.text, blames=incident.name))
-    elif stack.hosts and not site.is_over:
+        world.fail(Violation(WORKING, incident.text, blames=incident.name))
+    elif stack.hosts and not world.is_over:
         violation = None if errors.expects_timeouts else await Recovery(stack, cluster, callers).violation()
         violation = violation or await ServerErrors(stack, cluster, callers).violation()
         if violation is not None:
-            site.fail(violation)
+            world.fail(violation)

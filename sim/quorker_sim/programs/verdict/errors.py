@@ -109,7 +109,7 @@ class ErrorJudge:
     # ------------------------------------------------------------------ what a pass shows
 
     def _count(self, process: Process, error: BaseException) -> None:
-        if not (process.is_dead or process.site.is_over):
+        if not (process.is_dead or process.world.is_over):
             self.evidence.errors.update(map(class_and_line, leaves_of(error)))
             self.undeclared.update(
                 class_and_line(each) for each in leaves_of(error) if not self.is_declared(each)
@@ -121,25 +121,25 @@ class ErrorJudge:
         return not self._has_restarted and self._is_before_faults(process)
 
     def _is_before_faults(self, process: Process) -> bool:
-        if process.is_dead or process.site.is_over:
+        if process.is_dead or process.world.is_over:
             return False
-        return self._is_judging and self.is_healthy() and has_healthy_world(process.site.case)
+        return self._is_judging and self.is_healthy() and has_healthy_world(process.world.case)
 
     def on_sent(self, process: Process, data: bytes) -> None:
         """Judge the plain text of a message, if it begins an HTTP answer with status 5xx."""
-        if not (found := SERVER_ERROR.match(data)) or process.is_dead or process.site.is_over:
+        if not (found := SERVER_ERROR.match(data)) or process.is_dead or process.world.is_over:
             return
         name = process.name
         status = int(found[1])
         self.evidence.server_errors[f"status {status} from {name}"] += 1
         if status == UNAVAILABLE:
-            self.incidents.on_unavailable(process.site.now_ns())
+            self.incidents.on_unavailable(process.world.now_ns())
         if status in self._expected or not self._is_judging:
             return
         event = f"{name} answers with HTTP status {status}"
         if self.is_strict:
             violation = Violation("no server errors", f"{event} ({STRICT_REMEDY})", blames=name)
-            in_loop(partial(process.site.fail, violation))
+            in_loop(partial(process.world.fail, violation))
         elif self.is_undisturbed(process):
             remedy = f"if it does that on purpose, add {status} to `expected_errors`"
             self.incidents.add(process, event, remedy, is_symptom=True)
@@ -179,7 +179,7 @@ class ErrorJudge:
         if error is not None and not process.is_dead:
             self.on_raised(process, error)
             self._count(process, error)
-            process.site.tell(
+            process.world.tell(
                 process.name,
                 EventKind.NOTE,
                 Note(f"does not catch {error_repr(error)}", Trait.ERROR),
@@ -224,7 +224,7 @@ class ErrorJudge:
     def _weigh(self, process: Process, error: BaseException, verb: str, fatal: ErrorClasses = ()) -> None:
         """Fail the run, warn or do nothing. If the error may have been handled on purpose, `fatal`
         has the only classes that fail the run."""
-        if process.is_dead or process.site.is_over:
+        if process.is_dead or process.world.is_over:
             return
         is_mistake = is_among(error, MISTAKES)
         is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
@@ -319,7 +319,7 @@ def _tasks_mark_their_errors() -> bool:
 
 def _fail(process: Process, error: BaseException, remark: str = "") -> None:
     if not process.is_dead:
-        process.site.fail(_violation_of(process, error, remark))
+        process.world.fail(_violation_of(process, error, remark))
 
 
 def _remedy_for_event_loop(process: Process) -> str:

@@ -40,7 +40,7 @@ def _call_handlers(_: Any, logger: logging.Logger, record: logging.LogRecord) ->
         here().errors.evidence.skipped_handlers.add(f"{kind.__module__}.{kind.__name__}")
     if record.name == REDIRECTED:
         here().on_print(record.getMessage())
-    elif here().site.trace.story is not None:
+    elif here().world.trace.story is not None:
         _tell(note_of(record), is_grave=record.levelno >= logging.ERROR)
 
 
@@ -54,7 +54,7 @@ def _print_error(*_: object) -> None:
 def _tell(what: Note, *, is_grave: bool) -> None:
     process = here()
     if not process.is_dead:
-        process.site.tell(process.name, EventKind.NOTE, what, outlined=int(is_grave))
+        process.world.tell(process.name, EventKind.NOTE, what, outlined=int(is_grave))
 
 
 def _judge(error: BaseException, *, is_retried: bool = False) -> None:

@@ -65,7 +65,7 @@ class ServerErrors:
             if len(failing) < FAILURES_IN_A_ROW and not self._has_failed_after_faults(failing):
                 continue
             calls = [each.call for each in (*answers.working, *failing[-FAILURES_IN_A_ROW:])]
-            began_ns = self._stack.site.now_ns()
+            began_ns = self._stack.world.now_ns()
             last = await lasting_failure(self._stack, partial(self._round, endpoint, calls), began_ns)
             if last is None:
                 continue

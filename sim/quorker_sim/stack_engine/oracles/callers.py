@@ -29,7 +29,7 @@ def _session(stack: Stack, config: SessionConfig, nonce: int, now_ms: int) -> Ch
 def _check(stack: Stack, process: Process, answer: Answer) -> None:
     """Check an answer. A member whose memory a fault has changed may answer wrongly until it stops
     (C5). A reply may arrive after its cluster was replaced by a restored one."""
-    if process.is_dead or f"fault {FaultKind.DIVERGE}" in stack.site.sometimes:
+    if process.is_dead or f"fault {FaultKind.DIVERGE}" in stack.world.sometimes:
         return
     if not stack.log.replies.has_reply(answer.call):
         process.on_io()  # A member answers its own callers before it sends or writes anything.

@@ -56,9 +56,9 @@ class Conditions:
 
     def __init__(self, stack: Stack) -> None:
         self._stack = stack
-        self._site = stack.site
-        self._network_seconds = _longest_seconds(self._site.case.network)
-        self._disk_seconds = _longest_seconds(self._site.case.disk)
+        self._world = stack.world
+        self._network_seconds = _longest_seconds(self._world.case.network)
+        self._disk_seconds = _longest_seconds(self._world.case.disk)
         self._health: dict[ProcessId, Health] = {}
         self._links: set[tuple[Link, object]] = set()  # the links that are cut or slow, and how
         self._changed_at: dict[ProcessId, float] = {}
@@ -79,7 +79,7 @@ class Conditions:
         process = self._stack.processes.get(name)
         if process is None or process.is_dead:
             return False
-        return process not in self._site.frozen or (process.is_syncing and not process.is_paused)
+        return process not in self._world.frozen or (process.is_syncing and not process.is_paused)
 
     def can_act(self, name: ProcessId) -> bool:
         """Return whether a process is up, and no stalled disk can hold it for ever."""
@@ -99,15 +99,15 @@ class Conditions:
 
     def are_linked(self, one: ProcessId, other: ProcessId, seconds_max: float = math.inf) -> bool:
         """Return whether packets pass in both directions, in a round trip of at most this time."""
-        if self._site.cuts[one, other] or self._site.cuts[other, one]:
+        if self._world.cuts[one, other] or self._world.cuts[other, one]:
             return False
         return self.link_seconds(one, other) + self.link_seconds(other, one) <= seconds_max
 
     def link_seconds(self, sender: ProcessId, receiver: ProcessId) -> float:
         """Return the longest time of a packet on a link that is not cut. A narrow or lossy link has
         no such bound, because a packet waits for those before it."""
-        delay, per_byte = self._site.delays.get((sender, receiver), (0, 0))
-        is_lossy = (sender, receiver) in self._site.losses
+        delay, per_byte = self._world.delays.get((sender, receiver), (0, 0))
+        is_lossy = (sender, receiver) in self._world.losses
         return math.inf if per_byte or is_lossy else delay + self._network_seconds
 
     def slowest_seconds(self, name: ProcessId) -> float:
@@ -126,7 +126,7 @@ class Conditions:
             return "a full disk"
         if any(self.disk_seconds(name) > seconds_max for name in names):
             return "a slow disk"
-        return "lossy links" if self._site.losses else "slow links"
+        return "lossy links" if self._world.losses else "slow links"
 
     # ------------------------------------------------------------------ who votes
 
@@ -186,7 +186,7 @@ class Conditions:
 
     def observe(self) -> None:
         """Date what has changed since the last call. Code takes no time, so it changed just now."""
-        site = self._site
+        world = self._world
         for name, process in self._stack.processes.items():
             health = Health(
                 process,
@@ -199,15 +199,15 @@ class Conditions:
             )
             if (before := self._health.get(name)) != health:
                 self._health[name] = health
-                self._changed_at[name] = site.seconds()
+                self._changed_at[name] = world.seconds()
                 self._note_health(name, before, health)
-        links: set[tuple[Link, object]] = {(link, CUT) for link, faults in site.cuts.items() if faults}
-        links.update(site.delays.items())
-        links.update((link, LOSSY) for link in site.losses)
+        links: set[tuple[Link, object]] = {(link, CUT) for link, faults in world.cuts.items() if faults}
+        links.update(world.delays.items())
+        links.update((link, LOSSY) for link in world.losses)
         for link, _ in links ^ self._links:
             if _has_member(link):
-                self._changed_at[_outer_end(link)] = site.seconds()
-                self._silenced_at[_outer_end(link)] = site.seconds()
+                self._changed_at[_outer_end(link)] = world.seconds()
+                self._silenced_at[_outer_end(link)] = world.seconds()
         if new := links - self._links:
             self._note_cuts({link for link, how in new if how == CUT})
             self._note_delays()
@@ -218,14 +218,14 @@ class Conditions:
             self._note_candidates()
         if self._members != self._stack.members:
             if self._members:
-                self._failures.append(Failure(site.seconds(), ""))
+                self._failures.append(Failure(world.seconds(), ""))
             self._members = [*self._stack.members]
 
     def steady_seconds(self, name: ProcessId) -> float:
         """Return for how long nothing has failed or recovered at this process, at a member, or on
         the links between them."""
         times = (at for each, at in self._changed_at.items() if _concerns(each, name))
-        return self._site.seconds() - max(times, default=0)
+        return self._world.seconds() - max(times, default=0)
 
     def seconds_since_silence(self, name: ProcessId) -> float:
         """Like `steady_seconds`, but count only the changes after which a connection may be silent
@@ -234,7 +234,7 @@ class Conditions:
         if any(_concerns(each, name) for each in self._silent_now()):
             return self.steady_seconds(name)
         times = (at for each, at in self._silenced_at.items() if _concerns(each, name))
-        return self._site.seconds() - max(times, default=-math.inf)
+        return self._world.seconds() - max(times, default=-math.inf)
 
     def _silent_now(self) -> Iterator[ProcessId]:
         """Yield the processes that are frozen or have vanished, or that have a cut or slow link."""
@@ -276,13 +276,13 @@ class Conditions:
         """Return the seconds of each period in which a link of this process to a member was cut."""
         seconds = [length for each, length in self._outages if each == name]
         if name in self._cut_since:
-            seconds.append(self._site.seconds() - self._cut_since[name])
+            seconds.append(self._world.seconds() - self._cut_since[name])
         return seconds
 
     def typical_seconds(self, name: ProcessId) -> float:
         """Return the highest median time, in the whole run, of a sync or a packet on which this
         process may have had to wait."""
-        case = self._site.case
+        case = self._world.case
         ends = {name, *(each for each in self._stack.computers if each.is_member)}
         delays = (seconds for link, seconds in self._longest_delays.items() if ends.issuperset(link))
         network_seconds = case.network.median_ns / SECOND + max(delays, default=0)
@@ -293,7 +293,7 @@ class Conditions:
         self._disk_slowness = max(self._disk_slowness, computer.disk_slowness)
         if before is None:
             return
-        now = self._site.seconds()
+        now = self._world.seconds()
         client = "" if name.is_member else name
         is_same_process = health.process is before.process
         has_dropped = is_same_process and health.dropped_connections > before.dropped_connections
@@ -311,7 +311,7 @@ class Conditions:
     def _note_cuts(self, links: set[Link]) -> None:
         """A member has failed if it has lost its links to all others, in at least one direction.
         One that loses only some can stay the leader. For a client, each lost member has failed."""
-        now = self._site.seconds()
+        now = self._world.seconds()
         members = {*self._stack.members}
         for link in links:
             for client, member in (link, link[::-1]):
@@ -329,18 +329,18 @@ class Conditions:
                 self._candidates.add((raft.term, name))
 
     def _note_outages(self) -> None:
-        now = self._site.seconds()
-        cut = {name for link in +self._site.cuts if _has_member(link) for name in link}
+        now = self._world.seconds()
+        cut = {name for link in +self._world.cuts if _has_member(link) for name in link}
         for name in sorted(self._cut_since.keys() - cut):
             self._outages.append((name, now - self._cut_since.pop(name)))
         for name in cut:
             self._cut_since.setdefault(name, now)
 
     def _note_delays(self) -> None:
-        for link, (delay, per_byte) in self._site.delays.items():
+        for link, (delay, per_byte) in self._world.delays.items():
             seconds = math.inf if per_byte else delay
             self._longest_delays[link] = max(seconds, self._longest_delays.get(link, 0))
-        self._longest_delays |= dict.fromkeys(self._site.losses, math.inf)
+        self._longest_delays |= dict.fromkeys(self._world.losses, math.inf)
 
 
 def _concerns(changed: ProcessId, name: ProcessId) -> bool:

@@ -29,30 +29,30 @@ class Checks:
     checks end at a restore."""
 
     def __init__(self, stack: Stack) -> None:
-        site = stack.site
+        world = stack.world
         self.leases = stack.leases
         self.raft = Oracles({})
-        self.raft.note = site.note
+        self.raft.note = world.note
         self.jobs = JobOracles(
-            self.raft, fastest_ppm(site.case), pace_of(site.case, MAINTENANCE_MS, RaftKnobs())
+            self.raft, fastest_ppm(world.case), pace_of(world.case, MAINTENANCE_MS, RaftKnobs())
         )
-        assert isinstance(site.clock, JumpingClock)
-        site.clock.before_jump.append(lambda _: self._on_made(*stack.uncommitted()))
-        if site.trace.story is not None:
-            self.jobs.on_event = site.trace.story.decide
-            facts_of(site.trace.story).orders = self.jobs.orders
+        assert isinstance(world.clock, JumpingClock)
+        world.clock.before_jump.append(lambda _: self._on_made(*stack.uncommitted()))
+        if world.trace.story is not None:
+            self.jobs.on_event = world.trace.story.decide
+            facts_of(world.trace.story).orders = self.jobs.orders
         self.created_at: dict[str, int] = {}  # the log index of each job
         self.returned: set[str] = set()  # the jobs whose task has returned
         self.is_restored = False
         assert self.jobs.model is not None
         self._model = self.jobs.model.state
-        self._site = site
+        self._world = world
         self._token_max = 0  # the highest token before the first restore
 
     def _on_made(self, *entries: Entry) -> None:
         """Date the entries that are new. Code takes no time, so they were made at this instant."""
         if entries:
-            self.jobs.on_made(Persist(0, entries=entries), self._site.now_ns())
+            self.jobs.on_made(Persist(0, entries=entries), self._world.now_ns())
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         self.raft.committed.append(entry)

@@ -19,7 +19,7 @@ from quorker_sim.cluster.cases.promised_times import BURST_MS, LOCAL_SHARE, MAIN
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
@@ -63,10 +63,10 @@ class LocalDeadlines:
     """Checks that a holder stops within 0.8 of its lease after the last renewal [T3]. A renewal
     counts from its commit, because it was sent before that."""
 
-    def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
-        self._site = site
+    def __init__(self, world: StackWorld, holders: dict[int, Holder]) -> None:
+        self._world = world
         self._holders = holders
-        case = site.case
+        case = world.case
         changes = (fault.amount for fault in case.plan if fault.kind is FaultKind.CLIENT_CLOCK_RATE)
         self._ms = _longest_millisecond([*case.rates_ppm, *(each.rate_ppm for each in case.clocks), *changes])
         self._deadlines: dict[int, float] = {}  # of sessions, fetches and locks with a `ttl`
@@ -88,10 +88,10 @@ class LocalDeadlines:
                 self._renew(store, lock.token, lock.expires_lt - store.lt)  # A waiter asks what is left.
 
     def _renew(self, store: JobStore, lease: int, length_ms: int) -> None:
-        deadline = self._site.seconds() + (LOCAL_SHARE * length_ms + ROUNDING_MS) * self._ms
+        deadline = self._world.seconds() + (LOCAL_SHARE * length_ms + ROUNDING_MS) * self._ms
         self._deadlines[lease] = max(deadline, self._deadlines.get(lease, 0))
-        if (story := self._site.trace.story) is not None:
-            facts_of(story).deadlines[lease, store.applied_index] = self._site.told_ns(
+        if (story := self._world.trace.story) is not None:
+            facts_of(story).deadlines[lease, store.applied_index] = self._world.told_ns(
                 round(self._deadlines[lease] * SECOND)
             )
 
@@ -101,13 +101,13 @@ class LocalDeadlines:
             for token, what in holder.tokens.items():
                 deadline = self._deadline_of(token)
                 if deadline < until and not holder.paused and not holder.process.is_dead:
-                    at_ns = self._site.told_ns(round(deadline * SECOND))
+                    at_ns = self._world.told_ns(round(deadline * SECOND))
                     late = f"keeps using {what} beyond its local deadline of {format_instant(at_ns)}, when it must stop"
                     return Violation("no overlap [T3]", f"{holder.lane} {late}", at_ns=at_ns, token=token)
         return None
 
     def has_passed(self, token: int) -> bool:
-        return self._deadline_of(token) < self._site.seconds()
+        return self._deadline_of(token) < self._world.seconds()
 
     def _deadline_of(self, token: int) -> float:
         return min(self._deadlines.get(lease, math.inf) for lease in (token, self._sessions.get(token, 0)))
@@ -124,10 +124,10 @@ class LeaderDelays:
     beyond the lease's own length, unless the lease is so short that the timer was already running.
     """
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
-        self._ms = _longest_millisecond(site.case.rates_ppm)
-        self._timer_error_ms = TIMER_MS_MAX * fastest_ppm(site.case) / MILLION
+    def __init__(self, world: StackWorld) -> None:
+        self._world = world
+        self._ms = _longest_millisecond(world.case.rates_ppm)
+        self._timer_error_ms = TIMER_MS_MAX * fastest_ppm(world.case) / MILLION
         self._patience = (MAINTENANCE_MS + ROUNDING_MS) * self._ms
         self._latest: dict[tuple[int, Phrase, int], float] = {}  # the true end, by term and lease
         self._newest = (0, 0)  # the term and index of the newest entry
@@ -140,7 +140,7 @@ class LeaderDelays:
         """Check a running leader that is about to sleep until the time `until`."""
         raft = leader.replica.raft
         store = leader.replica.store
-        now = self._site.seconds()
+        now = self._world.seconds()
         if self._newest != (newest := (raft.term, raft.last_index)):
             self._newest = newest
             self._made_at = now

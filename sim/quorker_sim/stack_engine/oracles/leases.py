@@ -21,7 +21,7 @@ from quorker_sim.cluster.cases.lease_situations import DISTURBING, Stake
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT, Beliefs
-from quorker_sim.stack_engine.devices import Process, Site
+from quorker_sim.stack_engine.devices import Process, StackWorld
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
 from quorker_sim.stack_engine.oracles.leftovers import Leftovers, OpenCalls
@@ -49,23 +49,23 @@ REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its fo
 class LeaseChecks:
     """Follows the leases and locks of the committed log, and the processes that hold them."""
 
-    def __init__(self, site: Site, processes: Mapping[ProcessId, Process], conditions: Conditions) -> None:
-        self.beliefs = Beliefs(site)
+    def __init__(self, world: StackWorld, processes: Mapping[ProcessId, Process], conditions: Conditions) -> None:
+        self.beliefs = Beliefs(world)
         self.conditions = conditions
-        self.spares_leases = _spares_leases(site.case)
+        self.spares_leases = _spares_leases(world.case)
         self.holders: dict[int, Holder] = {}
-        self.situations = Situations(site, self.holders)
+        self.situations = Situations(world, self.holders)
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
         self.forbids_early_ends = False  # A workload sets this if only its cancellations end leases early.
-        self._site = site
+        self._world = world
         self._processes = processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._asked_ms: dict[int, int] = {}  # the `ttl` for which each ticket has asked
         self._overdue: dict[Phrase, int] = {}  # the last entry that was made before each was seen overdue
         self._term = 0
-        self._leftovers = Leftovers(site, self.situations)
-        self._local_deadlines = LocalDeadlines(site, self.holders)
-        self._leader_delays = LeaderDelays(site)
+        self._leftovers = Leftovers(world, self.situations)
+        self._local_deadlines = LocalDeadlines(world, self.holders)
+        self._leader_delays = LeaderDelays(world)
 
     def on_term(self, term: int) -> None:
         """Note the term of a committed entry. Each leader gets its own time to end a lease, because
@@ -83,7 +83,7 @@ class LeaseChecks:
         try:
             self.beliefs.check()
         except Violation as violation:  # If it is a lesson, the other checks of this entry go on.
-            self._site.fail(violation)
+            self._world.fail(violation)
         self._check_overdue(store, made_index)
         if self.holders:
             self._local_deadlines.on_applied(store, outcome)
@@ -145,7 +145,7 @@ class LeaseChecks:
             return
         strikes = {*self.conditions.strikes(holder.process.name)}
         only_crashes = strikes <= {FaultKind.CLIENT_CRASH} and not self.first_token
-        is_late = not self._site.is_calm and store.wt - own.opened_wt > REPLACE_MS
+        is_late = not self._world.is_calm and store.wt - own.opened_wt > REPLACE_MS
         if is_late and only_crashes and holder.is_answered_promptly(2 * REPLACE_MS):
             problem = f"{holder.lane} has restarted, but leaves its former session open instead of ending it"
             raise Violation("leases end in time [T5]", problem, session=store.sessions.by_name[own.name])
@@ -160,7 +160,7 @@ class LeaseChecks:
                 raise violation
         if leader is not None:
             process = self._processes[member_id(leader.node_id)]
-            if process.is_running and process not in self._site.frozen:
+            if process.is_running and process not in self._world.frozen:
                 self._leader_delays.check(leader, until)
 
     def check_start(self, holder: Holder, what: str, token: int, *, knows_it_is_late: bool) -> None:
@@ -183,7 +183,7 @@ class LeaseChecks:
         self._overdue.clear()
         for holder in self.holders.values():
             self.beliefs.forget(holder)
-        self._local_deadlines = LocalDeadlines(self._site, self.holders)
+        self._local_deadlines = LocalDeadlines(self._world, self.holders)
 
     def missing(self, store: JobStore) -> str:
         """Return what a recovering cluster must still take back, or "". Raise a violation if a
@@ -217,7 +217,7 @@ class Holder:
         self.id = number
         self.slots = 0  # With `slots`, the worker must end up with that many.
         self.process = process
-        self._site = process.site
+        self._world = process.world
         self._connection = connection
         self._leases = leases
         self.asking = OpenCalls()  # for locks
@@ -225,10 +225,10 @@ class Holder:
         self.tokens: dict[int, str] = {}  # what it holds with each token
         self.worker: Worker | None = None  # the newest one
         self._used_session: Session | None = None
-        self._ttl_ms = self._site.subject.jobs.ttl_ms
+        self._ttl_ms = self._world.subject.jobs.ttl_ms
         leases.holders[number] = self
         process.at_end.append(lambda: leases.beliefs.forget(self))
-        process.on_trouble = partial(leases.situations.on_trouble, process=process)
+        process.on_disruption = partial(leases.situations.on_disruption, process=process)
 
     @property
     def lane(self) -> str:
@@ -270,9 +270,9 @@ class Holder:
     def _has_one_member_failed(self) -> bool:
         name = self.process.name
         culprits = self._leases.conditions.failures(name)
-        struck_members = {each for each in self._site.struck if each.is_member}
+        struck_members = {each for each in self._world.struck if each.is_member}
         is_single = len(culprits) <= 1 and {name, ""}.isdisjoint(culprits) and struck_members <= {*culprits}
-        return is_single and name not in self._site.struck
+        return is_single and name not in self._world.struck
 
     def _have_members_lost_connections(self) -> bool:
         conditions = self._leases.conditions
@@ -287,7 +287,7 @@ class Holder:
 
     def _is_fast(self, lease_ms: int) -> bool:
         """Return whether a member without faults answers in a small part of this lease."""
-        case = self._site.case
+        case = self._world.case
         typical_ns = round(self._leases.conditions.typical_seconds(self.process.name) * SECOND)
         is_fast = typical_ns * LATENCIES_PER_LEASE <= lease_ms * MS
         is_alone = not case.subject.jobs.colocated
@@ -299,7 +299,7 @@ class Holder:
         it left."""
         conditions = self._leases.conditions
         name = self.process.name
-        if self._site.subject.has_users_code or not conditions.has_one_member():
+        if self._world.subject.has_users_code or not conditions.has_one_member():
             return False
         is_drop = conditions.strikes(name) == [FaultKind.LINE_DROP] and not any(conditions.failures(name))
         return is_drop and lease_ms >= self._ttl_ms and self._is_fast(self._ttl_ms // 6)
@@ -309,7 +309,7 @@ class Holder:
         is due after a third of the lease, and over another third remains until the deadline."""
         conditions = self._leases.conditions
         name = self.process.name
-        if self._site.subject.has_users_code or name in conditions.failures(name):
+        if self._world.subject.has_users_code or name in conditions.failures(name):
             return False
         outages_ms = [1000 * seconds + RECONNECT_MS for seconds in conditions.outages(name)]
         is_outage = {*conditions.strikes(name)} == {FaultKind.CLIENT_ISOLATE}
@@ -317,12 +317,12 @@ class Holder:
 
     @property
     def paused(self) -> bool:
-        return self.process in self._site.frozen
+        return self.process in self._world.frozen
 
     @property
     def waking(self) -> bool:
         """Return whether the process has resumed at this instant. Its code takes no time."""
-        return self._site.seconds() <= self.process.resumed_at
+        return self._world.seconds() <= self.process.resumed_at
 
     def start_job(self, grant: JobGrant) -> None:
         """Hold a job. Its lease is that of the session, whose deadline the process knows."""
@@ -333,7 +333,7 @@ class Holder:
             self.tokens[token] = what
             self._leases.situations.unstarted.pop(token, None)
             with self.process.judging():
-                self._leases.beliefs.hold(what, token, self, may_overlap=bool(self._site.violation))
+                self._leases.beliefs.hold(what, token, self, may_overlap=bool(self._world.violation))
                 self._leases.check_start(self, what, token, knows_it_is_late=knows_it_is_late)
 
     def let_go(self, what: str, token: int) -> None:
@@ -341,19 +341,19 @@ class Holder:
             return
         del self.tokens[token]
         self._leases.beliefs.let_go(what, token)
-        story = self._site.trace.story
+        story = self._world.trace.story
         if story is not None and not self.process.is_running:
             facts_of(story).shut_down.add(token)
         if self._connection.lease_seconds > 0:
             return
-        self._site.note(Stake.T3.value)
+        self._world.note(Stake.T3.value)
         if story is not None:
             facts_of(story).given_up.add(token)
         if self.session_id:  # A lock with a `ttl` outlasts a session that was closed as idle.
             self._on_lost(f"{what} at its local deadline", token=token)
         if self.is_spared:
             problem = f"{self.lane} loses its lease and {what}, although it is healthy and reaches a majority"
-            self._site.fail(Violation("one failure costs no lease", problem, token=token))
+            self._world.fail(Violation("one failure costs no lease", problem, token=token))
 
     def let_go_of_timed(self, what: str, token: int) -> None:
         """Let go of a fetch or a lock, which may have ended by its own time."""
@@ -362,15 +362,15 @@ class Holder:
 
     def on_fetch_lost(self, problem: str, lease_ms: int, token: int) -> None:
         """Check that a fault can explain why a renewed fetch of this length is lost."""
-        case = self._site.case
+        case = self._world.case
         is_usual = lease_ms >= case.subject.jobs.ttl_ms
         if self.process.is_running and ((self.is_spared and is_usual) or self._is_undisturbed(lease_ms)):
             detail = f"{self.lane} {problem}, although no fault keeps it from renewing the fetch in time"
-            self._site.fail(Violation("renewals keep a fetch", detail, token=token))
+            self._world.fail(Violation("renewals keep a fetch", detail, token=token))
 
     def _is_undisturbed(self, lease_ms: int) -> bool:
         shortest_ms = min(lease_ms, self._ttl_ms)
-        is_struck = self.process.name in self._site.struck and not self._is_short_outage(shortest_ms)
+        is_struck = self.process.name in self._world.struck and not self._is_short_outage(shortest_ms)
         is_served = self.is_answered_promptly(lease_ms) or self._is_harmless_drop(lease_ms)
         return not is_struck and not self._leases.first_token and is_served
 
@@ -393,11 +393,11 @@ class Holder:
     def _on_lost(self, what: str, **about: Unpack[About]) -> None:
         if self.process.is_running and self._is_undisturbed(self._ttl_ms):
             problem = f"{self.lane} loses {what}, although no fault keeps it from renewing its lease in time"
-            self._site.fail(Violation("leases last [T2]", problem, **about))
+            self._world.fail(Violation("leases last [T2]", problem, **about))
 
     def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""
-        case = self._site.case
+        case = self._world.case
         share = case.subject.jobs.endless_ppm / MILLION
         is_endless = is_endless or (share > 0 and self.process.draw.random() < share)
-        return max(usual, case.chaos_ns / SECOND - self._site.seconds()) if is_endless else usual
+        return max(usual, case.chaos_ns / SECOND - self._world.seconds()) if is_endless else usual

@@ -21,7 +21,7 @@ from quorker_core.session import SessionConfig
 from quorker_core.timing import stuck_ms
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import OnStack
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.oracles.situations import Situations
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.world.units import SECOND
@@ -73,14 +73,14 @@ class OpenCalls:
 class Leftovers:
     """Follows what the living processes keep without using it, while the cluster recovers."""
 
-    def __init__(self, site: Site, situations: Situations) -> None:
-        self._site = site
+    def __init__(self, world: StackWorld, situations: Situations) -> None:
+        self._world = world
         self._unstarted = situations.unstarted
         self._seen_at: dict[Phrase, float] = {}  # when each leftover was first seen
 
     def check(self, store: JobStore, holders: Iterable[Holder]) -> str:
         """Return one leftover, or "". Raise a violation if one has stayed for too long."""
-        now = self._site.seconds()
+        now = self._world.seconds()
         left = [
             Phrase(f"c{each.id} keeps {what}", **what.about)
             for each in holders
@@ -88,7 +88,7 @@ class Leftovers:
         ]
         self._seen_at = {what: self._seen_at.get(what, now) for what in left}
         for what, since in self._seen_at.items():
-            if now - since > give_back_seconds(self._site.case):
+            if now - since > give_back_seconds(self._world.case):
                 problem = f"{what} for {now - since:.1f} s without using it, instead of giving it up"
                 raise Violation("calls leave nothing behind", problem, **what.about)
         return left[0] if left else ""

@@ -16,7 +16,7 @@ from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.replies import Replies
 from quorker_sim.oracles.store_invariants import require_applied, require_invariants
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import fill
@@ -35,17 +35,17 @@ class CommittedLog:
     A restored cluster gets a new log, which begins at the restored store.
     """
 
-    def __init__(self, site: Site, store: JobStore, on_entry: OnEntry) -> None:
+    def __init__(self, world: StackWorld, store: JobStore, on_entry: OnEntry) -> None:
         self.store = store
         self.general = GeneralChecks(
-            store, site.case.seed, site.note, keeps_history=True, reload_every=RELOAD_EVERY
+            store, world.case.seed, world.note, keeps_history=True, reload_every=RELOAD_EVERY
         )
         self.replies = Replies()
         self.entries: list[Entry] = []
         self.made_index = 0  # the end of the log of the member that has committed the newest entry
         self._first = max(FIRST, store.applied_index)
         self._noted = 0  # how many of `entries` the story has
-        self._site = site
+        self._world = world
         self._on_entry = on_entry
         self._seen: dict[int, int] = {}  # the commit index of each member
         # The applied index at which a `thorough` case last checked each member.
@@ -54,9 +54,9 @@ class CommittedLog:
         self._chains: dict[int, bytes] = {}  # the store's running hash (`chain`) at each log index
         self._told: dict[int, tuple[Raft, ConfState]] = {}  # each member's core, as the story knows it
         self._roles: dict[int, tuple[Raft, str, int]] = {}  # its last role and term in the story
-        if site.trace.story is not None:
-            facts_of(site.trace.story).keeps_history = True
-            facts_of(site.trace.story).begin_log(store)
+        if world.trace.story is not None:
+            facts_of(world.trace.story).keeps_history = True
+            facts_of(world.trace.story).begin_log(store)
 
     @property
     def commit_index(self) -> int:
@@ -84,18 +84,18 @@ class CommittedLog:
                 self._note_entries(replica.node_id, replica.raft.commit_index)
             self._check(replica, has_diverged, is_ahead)
         except Exception as error:  # noqa: BLE001  # reported as a violation
-            self._site.fail(error)
+            self._world.fail(error)
 
     def tell(self, raft: Raft) -> None:
         """Record a member's log in the story, if there is one. A scenario also gets the events that
         a stand-in has for its terms, commits, dropped entries, snapshots and configurations."""
-        site = self._site
-        story = self._site.trace.story
+        world = self._world
+        story = self._world.trace.story
         lane = member_id(raft.node_id)
-        if story is None or site.is_over:
+        if story is None or world.is_over:
             return
         change = facts_of(story).on_log(raft)
-        if site.subject.has_users_code:
+        if world.subject.has_users_code:
             return
         core, conf_state = self._told.get(raft.node_id, (None, None))
         self._told[raft.node_id] = raft, raft.conf_state
@@ -106,16 +106,16 @@ class CommittedLog:
         self.tell_role(raft)  # The only member of a cluster is elected and commits in one step.
         story.observe(raft.node_id, raft.term, raft.commit_index)
         if change and change.terms[:1] == (IN_SNAPSHOT,):
-            site.tell(
+            world.tell(
                 lane,
                 EventKind.SNAPSHOT,
                 Note(f"installs a snapshot to {raft.log.first_index - 1}", Trait.SNAPSHOT),
             )
         elif change and change.dropped:
-            site.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
+            world.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
         if raft.conf_state != conf_state:
             words = fill("has {}", format_configuration(raft.conf_state))
-            site.tell(
+            world.tell(
                 lane, EventKind.CONFIG, words, voters=[member_id(node) for node in raft.conf_state.voters]
             )
 
@@ -126,7 +126,7 @@ class CommittedLog:
         if self._roles.get(raft.node_id) != (raft, role, term):
             self._roles[raft.node_id] = raft, role, term
             words = f"is {role} in term {term}"
-            self._site.tell(member_id(raft.node_id), EventKind.ROLE, words, role=role, term=term)
+            self._world.tell(member_id(raft.node_id), EventKind.ROLE, words, role=role, term=term)
 
     def _check(self, replica: Replica, has_diverged: bool, is_ahead: bool) -> None:
         node = replica.node_id
@@ -140,7 +140,7 @@ class CommittedLog:
                 f"n{node} has a different store than the other members after entry {store.applied_index}"
             )
             raise Violation("replicas are equal [C5]", problem, entry=store.applied_index)
-        if self._site.subject.thorough and self._checked.get(node) != store.applied_index:
+        if self._world.subject.thorough and self._checked.get(node) != store.applied_index:
             self._checked[node] = store.applied_index
             require_invariants(member_id(node), store)
         first = max(self._seen.get(node, self._first) + 1, raft.log.first_index)
@@ -160,12 +160,12 @@ class CommittedLog:
 
     def _note_entries(self, node: int, last: int) -> None:
         """Tell the entries up to the index `last` that the story lacks, if there is a story."""
-        if self._site.trace.story is None:
+        if self._world.trace.story is None:
             return
         for entry in self.entries[self._noted : max(0, last - self._first)]:
             self._noted += 1
             words = fill("commits {}", format_entry(entry) or entry.index)
-            self._site.tell(member_id(node), EventKind.NOTE, Note(words, Trait.ENTRY))
+            self._world.tell(member_id(node), EventKind.NOTE, Note(words, Trait.ENTRY))
 
     def _on_committed(self, node: int, entry: Entry) -> None:
         outcome = None

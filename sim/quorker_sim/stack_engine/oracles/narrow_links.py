@@ -43,7 +43,7 @@ class NarrowLinks:
 
     def __init__(self, stack: Stack, clients: Mapping[int, RealClient]) -> None:
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._clients = clients
         self._looked_at = 0.0
         self._leader: tuple[int, int] | None = None  # its id and term
@@ -56,8 +56,8 @@ class NarrowLinks:
 
     def check(self, _: float) -> None:
         """Look at the run before its clock jumps."""
-        now = self._site.seconds()
-        if now < self._looked_at + LOOK_SECONDS or self._site.violation:
+        now = self._world.seconds()
+        if now < self._looked_at + LOOK_SECONDS or self._world.violation:
             return
         self._looked_at = now
         leader = self._stack.leader
@@ -86,7 +86,7 @@ class NarrowLinks:
         self._carrying = []
 
     def _fail(self, what: Phrase, premise: str, oracle: str = ORACLE) -> None:
-        self._site.fail(Violation(oracle, f"{what}, although {premise}", **what.about))
+        self._world.fail(Violation(oracle, f"{what}, although {premise}", **what.about))
 
     # ------------------------------------------------------------------ the premise
 
@@ -94,8 +94,8 @@ class NarrowLinks:
         if self._leader != (newest := (leader.node_id, leader.replica.raft.term)):
             self._leader = newest
             self._leads_since = now
-        site = self._site
-        narrow = {link: per_byte for link, (_, per_byte) in site.delays.items() if per_byte}
+        world = self._world
+        narrow = {link: per_byte for link, (_, per_byte) in world.delays.items() if per_byte}
         if not narrow or max(narrow.values()) > 1 / NARROWEST or now < self._leads_since + SETTLE_SECONDS:
             return False
         name = member_id(leader.node_id)
@@ -105,7 +105,7 @@ class NarrowLinks:
         return self._has_usual_settings() and strikes <= HARMLESS and conditions.is_majority(fast_members)
 
     def _has_usual_settings(self) -> bool:
-        case = self._site.case
+        case = self._world.case
         jobs = case.subject.jobs
         is_fast = max(case.network.median_ns, case.disk.median_ns) <= FAST_NS
         has_lease = jobs.timing == "default" and jobs.ttl_ms >= TIMINGS["default"].session_ttl_ms
@@ -113,7 +113,7 @@ class NarrowLinks:
         return is_fast and has_lease and is_undisturbed
 
     def _seconds_per_byte(self, sender: ProcessId, receiver: ProcessId) -> float:
-        return self._site.delays.get((sender, receiver), (0, 0))[1]
+        return self._world.delays.get((sender, receiver), (0, 0))[1]
 
     def _narrow_workers(self) -> Iterator[tuple[TaskRunner, float]]:
         """Yield each worker with the seconds that a byte needs to reach it. A worker whose member

@@ -46,7 +46,7 @@ class Promptness:
 
     def __init__(self, stack: Stack, clients: Mapping[int, RealClient]) -> None:
         self._stack = stack
-        self._site = stack.site
+        self._world = stack.world
         self._clients = clients
         self._conditions = stack.conditions
         self._looked_at = 0.0
@@ -56,10 +56,10 @@ class Promptness:
 
     def check(self, _: float) -> None:
         """Look at the run before its clock jumps."""
-        now = self._site.seconds()
+        now = self._world.seconds()
         index = self._stack.log.commit_index
         is_due = self._since or index != self._looked_index or now >= self._looked_at + LOOK_SECONDS
-        if not is_due or self._site.violation:
+        if not is_due or self._world.violation:
             return
         self._looked_at = now
         self._looked_index = index
@@ -75,7 +75,7 @@ class Promptness:
             if now - since > WAIT_SECONDS:
                 premise = f"has been healthy and connected to a majority for over {SETTLE_SECONDS} s"
                 problem = f"for over {WAIT_SECONDS} s, {what}, although this worker {premise}"
-                self._site.fail(Violation(ORACLE, problem, **what.about))
+                self._world.fail(Violation(ORACLE, problem, **what.about))
 
     def _is_judged(self, client: RealClient) -> bool:
         conditions = self._conditions
@@ -94,10 +94,10 @@ class Promptness:
     def _note_starts(self, judged: list[TaskRunner]) -> None:
         before = self._starts
         self._starts = {holder: len(holder.begun) for holder in judged}
-        if self._site.struck and any(
+        if self._world.struck and any(
             before.get(each, starts) < starts for each, starts in self._starts.items()
         ):
-            self._site.note(LATE_WORK)
+            self._world.note(LATE_WORK)
 
     def _waits(self, holder: TaskRunner) -> Iterator[Wait]:
         store = self._stack.log.store

@@ -11,7 +11,7 @@ from quorker_sim.cluster.cases.lease_situations import Held, Stake, Trouble, nam
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT
 
 if TYPE_CHECKING:
-    from quorker_sim.stack_engine.devices import Process, Site
+    from quorker_sim.stack_engine.devices import Process, StackWorld
     from quorker_sim.stack_engine.oracles.leases import Holder
 
 TROUBLES: Final = {
@@ -33,35 +33,35 @@ prefetched job for less time than an election takes."""
 class Situations:
     """Follows what each holder has, by its own reports and by the committed log."""
 
-    def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
+    def __init__(self, world: StackWorld, holders: dict[int, Holder]) -> None:
         self.unstarted: dict[int, Held] = {}  # the granted jobs that have not started, by token
         self._has_leader = False
         self._is_fault_new = False
-        self._site = site
+        self._world = world
         self._holders = holders
         self._store = JobStore()
         self._at_fault: dict[Holder, set[Held]] = {}
         self._at_entry: dict[int, Held] = {}
         self._answered_at: dict[int, float] = {}  # when each session last had a command committed
 
-    def on_trouble(self, trouble: Trouble, process: Process | None = None) -> None:
+    def on_disruption(self, trouble: Trouble, process: Process | None = None) -> None:
         """Note a trouble of this process, or of all processes."""
         for holder in self._living(process):
             held = self._at_fault.get(holder, set()) if trouble in AFTER_FAULTS else self._held_by(holder)
             self._note(held, trouble)
 
     def on_leader(self, *, exists: bool) -> None:
-        if self._has_leader and not exists and not self._site.is_over:
-            self.on_trouble(Trouble.NO_LEADER)
+        if self._has_leader and not exists and not self._world.is_over:
+            self.on_disruption(Trouble.NO_LEADER)
         self._has_leader = exists
 
     def on_fault(self, kind: FaultKind, process: Process) -> None:
         if kind in TROUBLES:
-            self.on_trouble(TROUBLES[kind], process)
+            self.on_disruption(TROUBLES[kind], process)
         for holder in self._living():
             if held := self._held_by(holder):
                 self._at_fault.setdefault(holder, set()).update(held)
-                self._site.note(Stake.T2.value)
+                self._world.note(Stake.T2.value)
         self._is_fault_new = True
 
     def on_observed(self) -> None:
@@ -72,7 +72,7 @@ class Situations:
             if holder.has_met_a_failure:
                 self._is_fault_new = False
                 if holder.is_spared:
-                    self._site.note(Stake.A1.value)
+                    self._world.note(Stake.A1.value)
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
         self._store = store
@@ -91,17 +91,17 @@ class Situations:
 
     def _on_answered(self, holder: Holder) -> None:
         """Note the end of a long outage. Even an idle session is renewed within half its lease."""
-        now = self._site.seconds()
+        now = self._world.seconds()
         session = self._store.sessions[holder.session_id]
         if now - self._answered_at.get(session.id, now) > max(holder.call_seconds, session.ttl_ms / 2 / 1000):
-            self.on_trouble(Trouble.LONG_OUTAGE, holder.process)
+            self.on_disruption(Trouble.LONG_OUTAGE, holder.process)
         self._answered_at[session.id] = now
 
     def on_expired(self, token: int) -> None:
         if self._holders:
-            self._site.note(Stake.T5.value)
+            self._world.note(Stake.T5.value)
         if any(holder.paused and token in holder.tokens for holder in self._living()):
-            self._site.note(Stake.T4.value)
+            self._world.note(Stake.T4.value)
 
     def _living(self, process: Process | None = None) -> list[Holder]:
         holders = self._holders.values()
@@ -125,6 +125,6 @@ class Situations:
 
     def _note(self, held: set[Held], trouble: Trouble) -> None:
         for each in sorted(held):
-            self._site.note(name_of(each, trouble))
+            self._world.note(name_of(each, trouble))
         if Held.LENDING in held:
-            self._site.note(Stake.T7.value)
+            self._world.note(Stake.T7.value)

@@ -17,6 +17,6 @@ def replaced_member(seed: int) -> Case:
 
 DEPLOYMENTS: Final = (
     bug("operator-does-more-than-planned", "The operator of a deployment also turns healthy members off.",
-        around("quorker_sim.deployment.run.DeploymentRun", "troubles_of", lambda of, run, case: replace(of(run, case), tests_changes=True)),
+        around("quorker_sim.deployment.run.DeploymentRun", "settings_of", lambda of, run, case: replace(of(run, case), tests_changes=True)),
         oracles=("only what the file says",), budget=5, case=replaced_member, known="quorker 0.9.0"),
 )  # fmt: skip

@@ -23,7 +23,7 @@ from quorker_core.raft import persistence
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
-from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.driver import SimMember
 from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.oracles import raft_checks
 from quorker_sim.verification.mutants import cases, staged
@@ -137,7 +137,7 @@ PERSISTENCE: Final = (
         oracles=("durable before sent",), budget=10, case=staged.waking,
         known="etcd-io/raft, completions of an overwritten suffix"),
     bug("applied-before-durable", "Committed entries are applied before they are on this member's own disk.",
-        around(MemberHost, "raft_config", lambda config, host: replace(config(host), apply_unstable=True)),
+        around(SimMember, "raft_config", lambda config, member: replace(config(member), apply_unstable=True)),
         oracles=("apply only durable",), budget=30, known="etcd 14370"),
     bug("snapshots-are-newer-than-their-names", "A snapshot holds entries that came while it was written.",
         around(SimNode, "_snapshot_saved", lambda save, node, meta, _: save(node, meta, node.state)),

@@ -37,7 +37,7 @@ from quorker_core.raft.quorum import UNBOUNDED, JointVoters, VoteResult
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
 from quorker_sim.core_engine.members import membership as simulated
-from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.driver import SimMember
 from quorker_sim.oracles import raft_checks
 from quorker_sim.verification.mutants import cases, staged
 from quorker_sim.verification.mutants.mutant import (
@@ -84,7 +84,7 @@ ELECTIONS: Final = (
         instead(raft_checks, "PROMISES", {}),
         oracles=("commit on durable majority",), budget=30, known="PySyncObj 84"),
     bug("votes-are-asked-for-early", "A candidate asks for votes before its own is on disk.",
-        around(MemberHost, "raft_config", lambda config, host: replace(config(host), early_vote_requests=True)),
+        around(SimMember, "raft_config", lambda config, member: replace(config(member), early_vote_requests=True)),
         oracles=("durable before sent",), budget=30),
     bug("stale-votes-count", "A candidate counts votes that it was given in earlier terms.",
         around(election, "on_lower_term", lambda ignore, raft, message:
@@ -463,10 +463,10 @@ READS: Final = (
             confirm(raft, leader, peer, leader.reads.newest)),
         oracles=STALE, budget=300, case=cases.reading, known="etcd 20418"),
     bug("reads-rest-on-clocks", "A leader trusts clocks that stop and drift to tell that no other leads yet.",
-        around(MemberHost, "raft_config", lambda config, host: replace(config(host), lease_reads=True, check_quorum=True)),
+        around(SimMember, "raft_config", lambda config, member: replace(config(member), lease_reads=True, check_quorum=True)),
         oracles=STALE, budget=30, case=cases.reading, known="yugabyte 16, TiKV 964, hashicorp/raft 108"),
     bug("reads-are-numbered-anew", "A restarted member takes answers to its former life for its own.",
-        around(MemberHost, "raft_config", lambda config, host: replace(config(host), incarnation=0)),
+        around(SimMember, "raft_config", lambda config, member: replace(config(member), incarnation=0)),
         oracles=STALE, budget=60, case=cases.forwarded_reads),
 )  # fmt: skip
 

@@ -336,7 +336,7 @@ class Actions:
     async def shorten_timeouts(self) -> None:
         """Let the calls of a client time out long before its lease, until all faults end."""
         client = self._program.connection
-        end = self._program.process.site.case.chaos_ns / SECOND
+        end = self._program.process.world.case.chaos_ns / SECOND
         if not isinstance(client, Client) or (usual := client.default_timeout) == SHORT_TIMEOUT_SECONDS:
             return
         client.default_timeout = client.driver.default_timeout = SHORT_TIMEOUT_SECONDS
@@ -373,7 +373,7 @@ class Actions:
 
     async def prefetch(self) -> None:
         """Enqueue short jobs that make workers prefetch, and long ones that then fill the slots."""
-        jobs = self._program.process.site.subject.jobs
+        jobs = self._program.process.world.subject.jobs
         assert jobs is not None
         short = [self._simple_call(work_ms=0) for _ in range(6 * jobs.clients)]
         long = [
@@ -440,15 +440,15 @@ class Actions:
     async def restart_worker(self) -> None:
         """Shut the worker down or cancel it, while its process and its session live on."""
         self._program.tell("restarts its worker")
-        self._program.process.on_trouble(Trouble.SHUT_DOWN)
+        self._program.process.on_disruption(Trouble.SHUT_DOWN)
         self._draw.choice(self._program.worker_scopes).cancel()
 
     async def stop_worker(self) -> None:
         """End the worker like `restart_worker`, but start the next one only when all faults end."""
         program = self._program
         program.tell("stops its worker")
-        program.process.on_trouble(Trouble.NO_WORKER)
-        program.next_worker_at = program.process.site.case.chaos_ns / SECOND
+        program.process.on_disruption(Trouble.NO_WORKER)
+        program.next_worker_at = program.process.world.case.chaos_ns / SECOND
         program.worker_scopes[min(1, self._draw.below(4))].cancel()
 
     async def bulk(self) -> None:

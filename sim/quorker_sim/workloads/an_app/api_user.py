@@ -192,7 +192,7 @@ class ApiUser:
         has_finished = len(expected) == 2 and is_error(expected[0], TimeoutError)
         if any(each is UNSURE for each in expected) or (expected[1:] and not has_finished):
             return
-        self._ledger.site.note("answer of the API judged")
+        self._ledger.world.note("answer of the API judged")
         problems = [disagreement(use.outcome, each) for each in expected]
         require(not all(problems), RIGHT, f"{use} returns {problems[-1]}", who=use.caller)
         if "timeout" in use.given:
@@ -203,7 +203,7 @@ class ApiUser:
         intents = self._ledger.intents
         now = trio.current_time()
         due = began + ms_of(use["timeout"]) / 1000
-        if not intents.is_quiet or not intents.is_fast or self._ledger.site.slow_readers:
+        if not intents.is_quiet or not intents.is_fast or self._ledger.world.slow_readers:
             return
         is_early = isinstance(use.outcome, TimeoutError) and now - began < 0.9 * (
             due - began

@@ -157,7 +157,7 @@ class Arguments:
         if self.one_of("cron", "every") == "every":
             self.drop("tz")
         misfire = self.use["misfire"]
-        has_faults = self._program.ledger.site.case.plan
+        has_faults = self._program.ledger.world.case.plan
         if misfire != "skip":
             self.drop("grace")
         # With faults, a jump of the wall clock would make more jobs than a run can finish.

@@ -120,7 +120,7 @@ async def check_results(program: Program, draw: Stream) -> None:
         problem = f"a client does not find {job.id}, which must still be kept"
         require(not isinstance(result, JobNotFound), KEPT, problem, job=job.id)
         if job.id in timeline.on_disk:
-            program.ledger.site.note("result read from the history")
+            program.ledger.world.note("result read from the history")
         if job.state == SUCCEEDED:
             is_right = result == timeline.result_of(job)
         else:
@@ -171,7 +171,7 @@ async def _check_details(program: Program, job: Job) -> None:
 async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     """Check that the lines and the progress of a job's last attempt have reached the store."""
     if not program.ledger.intents.is_quiet or any(
-        op.action == "retain" for op in program.ledger.site.subject.ops
+        op.action == "retain" for op in program.ledger.world.subject.ops
     ):
         return  # A full store refuses them.
     job = program.app.job(stored.id)

@@ -96,7 +96,7 @@ async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
     be undone."""
     program = attempt.program
     ledger = attempt.program.ledger
-    is_allowed = ledger.site.case.plan and not ledger.site.is_calm and program.process.name.is_client
+    is_allowed = ledger.world.case.plan and not ledger.world.is_calm and program.process.name.is_client
     if is_allowed and not ledger.executions[f"death {step_id}"]:
         ledger.executions[f"death {step_id}"] += 1
         ledger.intents.cancelled.add(attempt.job_id)
@@ -196,7 +196,7 @@ class DrawnBody:
         self._follow = attempt.follow
 
     def _draws(self, path: str) -> Stream:
-        return Stream(self._ledger.site.case.seed, "body", self._call.name, path)
+        return Stream(self._ledger.world.case.seed, "body", self._call.name, path)
 
     def _now(self) -> LogMoment:
         return LogMoment(self._attempt.program.timeline.index, self._attempt.program.timeline.clock_ms)
@@ -258,16 +258,16 @@ class DrawnBody:
 
     def _has_changed_code(self) -> bool:
         """Return whether this replay passes other arguments to a step, as after a bad deploy."""
-        site = self._ledger.site
+        world = self._ledger.world
         if (
             not self._call.changes_code
-            or site.is_calm
+            or world.is_calm
             or not current_job.is_replaying
             or self._attempt.token % 3
         ):
             return False
         self._ledger.intents.may_quarantine.add(self._attempt.job_id)
-        site.note("replay with changed code")
+        world.note("replay with changed code")
         return True
 
     async def keyed_steps(self, path: str, _: Stream) -> str:
@@ -388,7 +388,7 @@ class DrawnBody:
     async def child(self, path: str, draw: Stream) -> str:
         """Enqueue a job, perhaps signal or cancel it, and usually wait for its end."""
         if current_job.is_replaying:
-            self._ledger.site.note("enqueue of a body replayed")
+            self._ledger.world.note("enqueue of a body replayed")
         job = await self._attempt.program.prepare(
             self._child(path, draw.choice(("plain", "workflow")))
         ).aenqueue()

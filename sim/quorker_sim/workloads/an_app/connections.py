@@ -31,7 +31,7 @@ FAR_AHEAD: Final = 1 << 30  # higher than any level or log index
 
 
 def _address(program: Program, draw: Stream) -> str:
-    return address_of(draw.between(1, program.process.site.subject.voters))
+    return address_of(draw.between(1, program.process.world.subject.voters))
 
 
 async def broadcast(program: Program, name: str, draw: Stream) -> None:
@@ -61,23 +61,23 @@ async def broadcast(program: Program, name: str, draw: Stream) -> None:
 async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
     """Requeue a job through a member that is slow to read its history. Meanwhile, others may
     requeue the job, and it may return to the disk."""
-    site = program.process.site
-    node = draw.between(1, program.process.site.subject.voters)
+    world = program.process.world
+    node = draw.between(1, program.process.world.subject.voters)
     async with open_client(
         [address_of(node)], secret=SECRET, name="slow", default_timeout=4 * PATIENCE_SECONDS
     ) as client:
-        site.slow_readers[f"n{node}"] += 1
+        world.slow_readers[f"n{node}"] += 1
         try:
             await client.submit(RequeueJob(job_id, (SUCCEEDED, DELETED)))
         finally:
-            site.slow_readers[f"n{node}"] -= 1
+            world.slow_readers[f"n{node}"] -= 1
 
 
 async def misconnect(program: Program, name: str, draw: Stream) -> None:
     """Check that a client with a wrong secret or the name of another cluster reads nothing. The
     secrets are in a file, as they usually are. Then do the same for members with wrong settings."""
     secret, cluster = draw.choice(((SECRET[::-1], "default"), (SECRET, "other"), (SECRET, "default")))
-    file = program.process.site.scratch / f"secret-{name}"
+    file = program.process.world.scratch / f"secret-{name}"
     status = None
     file.write_bytes(secret)
     file.chmod(0o600)

@@ -35,7 +35,7 @@ async def end_session(program: Program, name: str, number: int) -> None:
 
 
 def _connect(program: Program, name: str) -> AbstractAsyncContextManager[Client]:
-    addresses = [*map(address_of, program.process.site.case.nodes)]
+    addresses = [*map(address_of, program.process.world.case.nodes)]
     return open_client(
         addresses, secret=SECRET, name=name, default_timeout=program.connection.default_timeout
     )
@@ -73,7 +73,7 @@ async def _hold(program: Program, client: Client, name: str, number: int) -> Non
             for held in (lock, outer, inner):
                 problem = f"a client loses its session, but its `{type(held).__name__}` still counts as held"
                 require(held.is_lost, UNTOLD, problem, session=session_id)
-            program.process.site.note("session ended before its local deadline")
+            program.process.world.note("session ended before its local deadline")
         problem = "a client leaves the block of a lost lease without an error"
         require(not inner.is_lost, TOLD_OF_LOSS, problem, session=session_id)
 

@@ -60,4 +60,4 @@ async def fill(program: Program, user: ApiUser, name: str, draw: Stream) -> None
         await user.use("Queues.purge", name=IDLE, task="", state=WAITING)
     await user.use("App.results", jobs=handles + handles[:300], return_exceptions=True)
     await user.use("Monitoring.jobs", state=DELETED, limit=draw.between(400, 900))
-    ledger.site.note("chunks filled")
+    ledger.world.note("chunks filled")

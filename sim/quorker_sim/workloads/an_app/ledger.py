@@ -17,7 +17,7 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
 from quorker_sim.cluster.cases.operations import OpKind
-from quorker_sim.stack_engine.devices import Process, Site
+from quorker_sim.stack_engine.devices import Process, StackWorld
 from quorker_sim.workloads.an_app.calls import Features
 from quorker_sim.workloads.an_app.timeline import (
     AS_DECLARED,
@@ -53,9 +53,9 @@ class Ledger:
     request.
     """
 
-    def __init__(self, site: Site) -> None:
-        case = site.case
-        self.site = site
+    def __init__(self, world: StackWorld) -> None:
+        case = world.case
+        self.world = world
         self.features = Features(case.seed)
         self.has_default_sizes = any(op.action == "fill" for op in case.subject.ops)
         self.intents = Intents(
@@ -104,7 +104,7 @@ class Ledger:
         try:
             fact(self.timeline)
         except Exception as error:  # noqa: BLE001  # reported as a violation
-            self.site.fail(error)
+            self.world.fail(error)
         self._facts.append((self.timeline.index, fact))
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
@@ -144,7 +144,7 @@ class Ledger:
             self.record(lambda timeline: timeline.excuse(routine))
         if not store.history.max_bytes and (purged := [*self.timeline.on_disk.values()]):
             self.record(lambda timeline: timeline.purged.update(each.number for each in purged))
-        self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
+        self.changed_at |= dict.fromkeys((job.id for job in changed), self.world.seconds())
         for look in self._watchers:
             look()
 
@@ -182,7 +182,7 @@ class Ledger:
             or not (intents.is_quiet and intents.is_fast)
         ):
             return
-        now = self.site.seconds()
+        now = self.world.seconds()
         if not self.timeline.has_started(old.token):
             held = now - self.changed_at[job.id]
             problem = f"a worker keeps {job.id} for {held:.3f} s, instead of starting or returning it"

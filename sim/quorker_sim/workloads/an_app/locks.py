@@ -65,7 +65,7 @@ class LockUser:
         self._ttl_ms = draw.choice((0, 0, 200, 900))
         self._timeout_ms = draw.choice((None, 0, 300, 1_200))
         self._era = self._ledger.era
-        self._began = self._ledger.site.seconds()
+        self._began = self._ledger.world.seconds()
         self._losses: list[str] = []
         self._holder = program.holder
         self._token = 0
@@ -179,7 +179,7 @@ class LockUser:
         return self._ledger.store.query("lock", {"resource": self._name})
 
     def _elapsed_ms(self) -> int:
-        return round(1000 * (self._ledger.site.seconds() - self._began))
+        return round(1000 * (self._ledger.world.seconds() - self._began))
 
     def _require_without_faults(self, holds: object, problem: str, oracle: str = AS_ASKED) -> None:
         intents = self._ledger.intents

@@ -40,7 +40,7 @@ class Program:
         self.connection = connection
         self.ledger = ledger
         self.holder: Holder  # The operator's program has none.
-        self.grace_seconds = ledger.site.subject.jobs.grace_ms / 1000
+        self.grace_seconds = ledger.world.subject.jobs.grace_ms / 1000
         self.running: dict[int, str] = {}  # job ids, by token
         self.slots = 0
         self.has_lent_slots = self.is_working = False
@@ -125,7 +125,7 @@ class Attempt:
         self._era = program.ledger.era
         self._limit = program.timeline.limit_of(self.job_id, call)
         self._began = trio.current_time()
-        self.began_seconds = program.ledger.site.seconds()  # in true time
+        self.began_seconds = program.ledger.world.seconds()  # in true time
 
     def record(self, fact: Callable[[JobTimeline], object]) -> None:
         if self._era == self.program.ledger.era:

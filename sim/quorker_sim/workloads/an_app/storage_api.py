@@ -74,7 +74,7 @@ async def hold_fetched_job(program: Program, draw: Stream) -> None:
 async def _set_fetch_lease(program: Program) -> int:
     """Set the limit of the case, and return it. Every holder that renews does this first, because
     guarantee T3 does not cover a limit that is lowered during a fetch."""
-    lease_ms = program.ledger.site.subject.jobs.invisibility_ms
+    lease_ms = program.ledger.world.subject.jobs.invisibility_ms
     await run(program.connection, changes.set_store_limits("holder", {"invisibility_ms": lease_ms}))
     return lease_ms
 

@@ -111,7 +111,7 @@ async def _wait_as_planned(attempt: Attempt, number: int, wait: ChildWait) -> No
     """Wait for a child that needs the place of its parent, and use that place right afterwards."""
     program = attempt.program
     name = f"{attempt.call.name}/{attempt.token}/{number}"
-    if program.process.site.is_calm:
+    if program.process.world.is_calm:
         return
     program.has_lent_slots = True
     child = replace(attempt.call, name=name, waits_for_child=False, waits=(), work_ms=wait.work_ms)
@@ -181,12 +181,12 @@ def make_app(ledger: Ledger) -> App:
     app.add_filter(Labelling())
     app.on_worker_start(_on_worker_start, runs_in="trio")
     app.on_worker_stop(_on_worker_stop, runs_in="trio")
-    if ledger.site.case.seed % 5 == 1:
+    if ledger.world.case.seed % 5 == 1:
         app.around_job(_around_job)
     for name, options in declarations(ledger.features).items():
         (group if name == "fancy" else app).task(**options)(workflow if name in DURABLE_TASKS else plain)
     app.include(group)
-    if ledger.site.case.seed % 3 == 0:
+    if ledger.world.case.seed % 3 == 0:
         call = ledger.intents.calls[DECLARED.name] = DECLARED
         app.recurring(every=1, id="in-code", args=call.arguments, headers={HEADER: call.name})(
             app.tasks[call.task]

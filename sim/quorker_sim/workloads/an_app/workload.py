@@ -73,7 +73,7 @@ def open_workload(stack: Stack, operator: TrialOperator) -> Generator[AppWorkloa
         workload = AppWorkload(stack, operator)
         patches = replacements() | {"quorker.worker.prefetch_backlog.STREAK_MIN": STREAK_MIN}
         patches["quorker.client.operations._answer_blocking"] = answer_in_thread
-        patches |= small_sizes(stack.site.case.seed)
+        patches |= small_sizes(stack.world.case.seed)
         if workload.has_small_disks:
             patches |= failed_jobs.SMALL_DISKS
         for target, replacement in patches.items():
@@ -124,9 +124,9 @@ class AppWorkload(RealWorkload):
     def __init__(self, stack: Stack, operator: TrialOperator) -> None:
         self._stack = stack
         self._operator = operator
-        self._site = stack.site
-        self._ledger = Ledger(self._site)
-        self._ledger.may_have_gaps |= _harms_disks(self._site.case)
+        self._world = stack.world
+        self._ledger = Ledger(self._world)
+        self._ledger.may_have_gaps |= _harms_disks(self._world.case)
         self.has_default_sizes = self._ledger.has_default_sizes
         self.has_small_disks = self._ledger.has_small_disks
         self._clients: dict[int, _Served] = {}
@@ -134,7 +134,7 @@ class AppWorkload(RealWorkload):
         # store as they were at the backup's log index.
         self._backups: dict[TakenBackup, tuple[int, Facts, JobStore]] = {}
         self._probed: set[_Served] = set()
-        self._draw = Stream(self._site.case.seed, "audit")
+        self._draw = Stream(self._world.case.seed, "audit")
         self._recipes = RecipeJobs()
         self._count = self._token_max = self._damages = 0
         self._is_helping = False
@@ -160,7 +160,7 @@ class AppWorkload(RealWorkload):
         return f"call{self._count}"
 
     def perform(self, op: Op) -> None:
-        self._site.note(f"action {op.action if op.kind is OpKind.USE else op.kind}")
+        self._world.note(f"action {op.action if op.kind is OpKind.USE else op.kind}")
         if op.action == "recall" and op.draw % 2 and len(self._stack.members) > 1:
             self._act(op.node, "race-recalls", op.draw)
         elif op.action in ("recall", "back-up"):  # Jobs should also return to memory during a backup.
@@ -180,7 +180,7 @@ class AppWorkload(RealWorkload):
         if client is None or not client.is_running:
             return
         program = client.program
-        draw = Stream(self._site.case.seed, "action", choice)
+        draw = Stream(self._world.case.seed, "action", choice)
         others: dict[str, Work] = {
             "recipe": partial(self._recipes.enqueue, program, draw),
             "recall-many": partial(histories.recall_many, program, draw),
@@ -226,13 +226,13 @@ class AppWorkload(RealWorkload):
         disk = self._stack.processes[name].history
         match draw.below(8):
             case 0 | 1:
-                self._site.nursery.start_soon(disk.fill_for, seconds)
+                self._world.nursery.start_soon(disk.fill_for, seconds)
             case 2:
-                self._site.nursery.start_soon(disk.fail_for, seconds)
+                self._world.nursery.start_soon(disk.fail_for, seconds)
             case 3 | 4:
                 disk.damage_record(draw.below(1 << 16))
             case 5 | 6 if node := self._stack.nodes.get(name):
-                self._site.nursery.start_soon(disk.fill_queue_for, seconds, node.job_history.archive)
+                self._world.nursery.start_soon(disk.fill_queue_for, seconds, node.job_history.archive)
             case _:
                 disk.damage_file()
         self._operator.plan(partial(self._read_at_damaged, name, seconds, draw))
@@ -478,7 +478,7 @@ class AppWorkload(RealWorkload):
     ) -> AbstractAsyncContextManager[Client]:
         """Connect to the member `name` with a long timeout. The audit checks answers, not their
         delay, and on a slow network they can take longer than the operator usually waits."""
-        return self._operator.connect(name, writes=writes, timeout=self._site.case.calm_ns / 1e9)
+        return self._operator.connect(name, writes=writes, timeout=self._world.case.calm_ns / 1e9)
 
     async def _audit(self) -> None:
         ledger = self._ledger
@@ -506,7 +506,7 @@ class AppWorkload(RealWorkload):
 
     async def _audit_failed_jobs(self) -> None:
         """Check the failed jobs at each member, unless the run has also changed the limits."""
-        case = self._site.case
+        case = self._world.case
         if any(op.action != "fail-jobs" for op in case.subject.ops):
             return
         may_lose = any(fault.kind is not FaultKind.FILE_FULL for fault in case.plan)
@@ -519,12 +519,12 @@ class AppWorkload(RealWorkload):
         """Check the history database of each up-to-date member. The last audit of a run also brings
         many jobs back into memory, and then sets a size limit and checks its effect."""
         ledger = self._ledger
-        site = self._site
+        world = self._world
         if not (nodes := self._settled_nodes()):
             return
         for node in nodes:
             histories.check_history(node, ledger.timeline, self._draw)
-        if not site.subject.restores or site.sometimes["final restore"]:
+        if not world.subject.restores or world.sometimes["final restore"]:
             async with (
                 self._connect_for_audit(reader, writes=True) as client,
                 open_program(self._operator.process, client, ledger) as program,
@@ -561,7 +561,7 @@ class AppWorkload(RealWorkload):
         """Read each history, because damage is noticed only then, and wait for its repair."""
         for name in self._stack.members:
             await self._read_history(name)
-        with trio.move_on_after(self._site.case.calm_ns / 1e9):
+        with trio.move_on_after(self._world.case.calm_ns / 1e9):
             while self._missing_copies():  # noqa: ASYNC110  # there is no event to wait for
                 await trio.sleep(0.1)
         require(not self._missing_copies(), "liveness", self._missing_copies(), file=self._stack.members)
@@ -587,7 +587,7 @@ class AppWorkload(RealWorkload):
 
     async def _sweep(self, program: Program) -> None:
         """Remove the unused large values at once, unless a backup will still need them."""
-        if self._gaps()[0] or (self._site.subject.restores and not self._site.sometimes["final restore"]):
+        if self._gaps()[0] or (self._world.subject.restores and not self._world.sometimes["final restore"]):
             return
         for _ in range(2):
             await run_async(program.app, sweep(program.app.large_values, 0))

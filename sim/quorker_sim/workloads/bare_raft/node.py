@@ -22,7 +22,7 @@ from quorker_core.raft.effects import (
 )
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.faults import AFTER_APPLY, BEFORE_APPLY, Point
-from quorker_sim.core_engine.members.host import MemberHost, Performers
+from quorker_sim.core_engine.members.driver import SimMember, Performers
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.raft_checks import next_state
@@ -38,7 +38,7 @@ Answer: TypeAlias = Apply | Dropped | ReadFailed | ReadReady
 """Ends a proposal or a read, as its caller sees it."""
 
 
-class SimNode(MemberHost):
+class SimNode(SimMember):
     """Simulates a Raft member without a job store. Its `state` is a digest of the entries up to
     `applied_index`."""
 
@@ -52,7 +52,7 @@ class SimNode(MemberHost):
         self._applies: deque[Apply | InstallState] = deque()
         self._applying = self._saving = False
 
-    # ------------------------------------------------------------------ MemberHost
+    # ------------------------------------------------------------------ SimMember
 
     @property
     def applied_index(self) -> int:

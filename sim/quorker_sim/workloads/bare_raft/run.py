@@ -12,7 +12,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.phases import Phases
 from quorker_sim.disks.record_disk import SimDisk

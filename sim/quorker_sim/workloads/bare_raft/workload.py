@@ -14,7 +14,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import by_time
 from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.stories.words import format_change
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.core_engine.members.membership import CHANGES, drawn_change
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait

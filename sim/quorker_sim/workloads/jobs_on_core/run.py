@@ -20,7 +20,7 @@ from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.operations import Op
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.stories.facts import facts_of
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.core_engine.members.member_node import MAINTENANCE_MS
 from quorker_sim.core_engine.members.membership import check_addresses
 from quorker_sim.core_engine.members.world import SimWorld

@@ -32,7 +32,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Point
 from quorker_sim.cluster.cases.knobs import lowest_served
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.cluster.stories.words import Forwarded
-from quorker_sim.core_engine.members.host import MemberHost, Performers
+from quorker_sim.core_engine.members.driver import SimMember, Performers
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
@@ -264,9 +264,9 @@ class UpgradableNode(ReplicaNode):
 # ---------------------------------------------------------------------- operators
 
 
-def install_version(host: MemberHost, fault: Fault) -> End | None:
+def install_version(member: SimMember, fault: Fault) -> End | None:
     """Perform an `upgrade` or `downgrade` fault, which installs another version on a member."""
-    node = cast("UpgradableNode", host)
+    node = cast("UpgradableNode", member)
     supports = node.newest if fault.kind is FaultKind.UPGRADE else node.oldest
     return None if node.install(supports, crash=fault.amount > 0) else missed
 

@@ -62,7 +62,7 @@ class DiskChecks:
         self.watches: dict[str, MemberWatch] = {}  # of the newest process that has read its disk
         self.made_when_full: set[tuple[int, int]] = set()  # the index and term of log entries
         self.confirmed: dict[tuple[int, int], int] = {}  # bytes, by the sender and number of a transfer
-        self.has_one_fault = sum(each.kind is not FaultKind.CAMPAIGN for each in stack.site.case.plan) == 1
+        self.has_one_fault = sum(each.kind is not FaultKind.CAMPAIGN for each in stack.world.case.plan) == 1
         self._jobs: set[str] = set()
 
     def watch(self, process: MemberProcess, node: Node) -> None:
@@ -116,7 +116,7 @@ class MemberWatch:
         self.applied = 0  # at its last I/O, because a task that is killed in a sync runs on for a moment
         self.differed_at = 0  # the index at which the former process shut down with a diverged state
         self._checks = checks
-        self._site = process.site
+        self._world = process.world
         self._name = process.name
         self._full_at = 0  # the last index of a leader that knew of its full disk at its last I/O
         self._snapshots: set[int] = set()  # the indexes of all snapshots that this process has had
@@ -129,8 +129,8 @@ class MemberWatch:
         process.spawn(self._check_duties)
         self._write = node.disk.write
         vars(node.disk)["write"] = self._checked_write
-        assert isinstance(self._site.clock, JumpingClock)
-        self._site.clock.before_jump.append(self._check_sleep)
+        assert isinstance(self._world.clock, JumpingClock)
+        self._world.clock.before_jump.append(self._check_sleep)
 
     @property
     def has_diverged(self) -> bool:
@@ -148,11 +148,11 @@ class MemberWatch:
             made = range(self._full_at + 1, raft.last_index + 1)
             self._checks.made_when_full.update((index, raft.term) for index in made)
         elif is_full:
-            self._site.note("disk nearly full")
+            self._world.note("disk nearly full")
         self._full_at = raft.last_index if is_full else 0
         if self._was_rejoining != (raft.rejoining is not None):
             self._was_rejoining = not self._was_rejoining
-            self._site.note("rejoins" if self._was_rejoining else "has its say again")
+            self._world.note("rejoins" if self._was_rejoining else "has its say again")
         self._on_io()
 
     # ------------------------------------------------------------------ the event loop
@@ -162,7 +162,7 @@ class MemberWatch:
         thread = self.node.snapshots.disk_thread
         if thread.users and not thread.turn.locked() and self.process.is_running:
             problem = f"{self._name} writes its log while a thread uses its disk"
-            self._site.fail(Violation(TENDED, problem, file=self._name))
+            self._world.fail(Violation(TENDED, problem, file=self._name))
         self._write(batch)
 
     def _check_sleep(self, _until: float) -> None:
@@ -172,7 +172,7 @@ class MemberWatch:
         is_idle = self.process.is_running and driver._parked is not None and not driver.writer.unwritten
         if is_idle and self.node.is_leader and raft.applied_index < raft.commit_index:
             problem = f"the leader {self._name} sleeps before it has applied entry {raft.commit_index}"
-            self._site.fail(Violation("liveness", problem, entry=raft.commit_index))
+            self._world.fail(Violation("liveness", problem, entry=raft.commit_index))
 
     # ------------------------------------------------------------------ messages
 
@@ -223,11 +223,11 @@ class MemberWatch:
                 problem = f"{self._name} sends over {window} bytes of a snapshot that n{to} has not confirmed"
                 raise Violation("bounded memory", problem, who=(self._name, f"n{to}"))
             case SnapshotResult(ok=False):
-                self._site.note("snapshot refused")
+                self._world.note("snapshot refused")
             case SnapshotResult():
                 confirmed[to, record.transfer] = record.received
                 if record.done and record.received > window:
-                    self._site.note("large snapshot received")
+                    self._world.note("large snapshot received")
             case _:
                 pass
 
@@ -247,7 +247,7 @@ class MemberWatch:
 
     def _check_agreement(self) -> None:
         alarm = self.node.contradiction or self.node.driver.replay_watch.alarm
-        if alarm and f"fault {FaultKind.DIVERGE}" not in self._site.sometimes:
+        if alarm and f"fault {FaultKind.DIVERGE}" not in self._world.sometimes:
             raise Violation(AGREED, f"{self._name} reports that {alarm}", who=self._name)
 
     @property
@@ -271,7 +271,7 @@ class MemberWatch:
         node = self.node
         process = self.process
         computer = self.process.computer
-        is_slow = self._site.case.disk.median_ns * (computer.disk_slowness - 1) >= VERY_SLOW_NS
+        is_slow = self._world.case.disk.median_ns * (computer.disk_slowness - 1) >= VERY_SLOW_NS
         if is_slow and process.blocking_syncs > SLOW_SYNCS:
             yield Duty(TENDED, AT_ONCE, "move the writes of its slow disk to a thread")
         if node.is_leader and len(node.replica.raft.conf_state.voters) > 1:
@@ -318,7 +318,7 @@ class MemberWatch:
         if unwritten and self._has_room:
             yield Duty(TENDED, AT_ONCE, f"make its write {unwritten[0].seq} durable")
         elif unwritten and self.node.driver.writer.late is None:
-            self._site.note("found no room")
+            self._world.note("found no room")
         if disk.wants_prepare and self._has_room:
             yield Duty(TENDED, PERIODIC, f"allocate the log file after number {disk.segment}")
 

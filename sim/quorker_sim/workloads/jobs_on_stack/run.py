@@ -9,7 +9,7 @@ from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.stack_engine.plain_commands import CommandWorkload, RealClient
-from quorker_sim.stack_engine.troubles import Troubles, search_troubles
+from quorker_sim.stack_engine.run_settings import RunSettings, search_settings
 from quorker_sim.workloads.drawn_requests import DrawnRequests
 from quorker_sim.workloads.job_requests import JobRequests
 from quorker_sim.workloads.jobs_on_stack.disk_checks import DiskChecks
@@ -21,11 +21,11 @@ class EveryCommandClient(RealClient):
 
 
 class JobsRun(PhasedRun):
-    def troubles_of(self, case: Case[OnStack]) -> Troubles:
-        return search_troubles(case, stretches_timers=True)
+    def settings_of(self, case: Case[OnStack]) -> RunSettings:
+        return search_settings(case, stretches_timers=True)
 
     def run(self) -> None:
-        if not self.site.subject.disk_trial:
+        if not self.world.subject.disk_trial:
             super().run()
             return
         self.stack.member_checks = DiskChecks(self.stack)

@@ -1,7 +1,7 @@
 """Plans the runs of the profile `waits`, which leave nothing to a timer [A4].
 
 With a lease of a second, the next renewal repairs whatever a fault has lost, before anybody can
-notice. These runs have leases of minutes, for which `troubles.py` also stretches other timers:
+notice. These runs have leases of minutes, for which `run_settings.py` also stretches other timers:
 
 1. Workers run jobs, or wait for a lock or a fetch. Any command of a worker would repair as much as
    a renewal, so each run has only some of these.

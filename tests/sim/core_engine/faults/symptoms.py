@@ -94,7 +94,7 @@ def feeling_hosts(seen):
 
 
 def true_ms():
-    return here().site.now_ns() // MS
+    return here().world.now_ns() // MS
 
 
 async def send_until_closed(seen, who, to):
@@ -179,12 +179,12 @@ def sample_fast_simulator(seen, cluster):
 
 
 def sample_real_stack(seen, cluster):
-    site, stack, ns = cluster._run.site, cluster._run.stack, cluster.env.now
+    world, stack, ns = cluster._run.world, cluster._run.stack, cluster.env.now
     now, states = ns // MS, {}
     whose = {name: int(name[1:]) if name.startswith("n") else name for name in stack.processes}
     for name, who in whose.items():
         process, computer = stack.processes[name], stack.computers[name]
-        states["down", who], states["frozen", who] = process.is_dead, process in site.frozen
+        states["down", who], states["frozen", who] = process.is_dead, process in world.frozen
         node = stack.nodes.get(name)
         states["campaigns", who] = node is not None and "candidate" in node.replica.raft.role.value
         is_full = process.files.capacity != UNLIMITED
@@ -197,7 +197,7 @@ def sample_real_stack(seen, cluster):
     for one, other in permutations(whose, 2):
         if whose[other] in NODES:
             pair = whose[one], whose[other]
-            states["link", pair] = site.cuts[one, other] or (one, other) in site.delays
+            states["link", pair] = world.cuts[one, other] or (one, other) in world.delays
             sockets = [each for each in stack.processes[one].sockets if each.other.process.name == other]
             seen.note_connections(pair, now, sockets)
             states["dropped", pair] = any(each.is_dropped for each in sockets)

@@ -145,7 +145,7 @@ def observe(on, kind, arguments):
         try:
             await function()
         except asyncio.CancelledError:
-            seen.note("cancelled", f"c{number}", this_machine().devices.site.now_ns() // MS)
+            seen.note("cancelled", f"c{number}", this_machine().devices.world.now_ns() // MS)
             raise
 
     def watch(cluster):

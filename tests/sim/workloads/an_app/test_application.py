@@ -20,7 +20,7 @@ from quorker_sim.cluster.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse
-from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.stack import LEFT_BEHIND
 from quorker_sim.verification.mutants.acknowledgements import unfit_signals
 from quorker_sim.verification.mutants.catalogue import MUTANTS
@@ -113,7 +113,7 @@ def upgrade_without_member_1(serves_from):
 
 
 def test_operator_upgrades_a_member_that_stops_because_the_level_was_raised_at_once():
-    with patch.object(Site, "tell", autospec=True, side_effect=Site.tell) as tell:
+    with patch.object(StackWorld, "tell", autospec=True, side_effect=StackWorld.tell) as tell:
         assert run_case(upgrade_without_member_1(serves_from=NEWEST)).violation is None
     assert [str(call.args[1]) for call in tell.call_args_list if LEFT_BEHIND in call.args] == ["n1"]
 

@@ -14,7 +14,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
 from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import at_level
-from quorker_sim.core_engine.members.host import leader_of
+from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stories.trace import Trace

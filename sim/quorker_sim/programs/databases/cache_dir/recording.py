@@ -138,7 +138,7 @@ class Recording:
             return
         reader, functions = _reader()
         path = _path_of(event, os.fsdecode(args[0] or ""))
-        is_scratch = (process := TURNS.process) is not None and path.startswith(f"{process.site.scratch}/")
+        is_scratch = (process := TURNS.process) is not None and path.startswith(f"{process.world.scratch}/")
         if is_scratch or path in WITHOUT_DATA or reader.startswith(OF_SIMULATOR):
             return
         if event == "open":

@@ -231,7 +231,7 @@ class Relays(trio.abc.Instrument):
 
     @cached_property
     def _root(self) -> str:
-        if USABLE_PATH.fullmatch(scratch := str(here().site.scratch)):
+        if USABLE_PATH.fullmatch(scratch := str(here().world.scratch)):
             return scratch
         with on_real_machine():
             return self._undo.enter_context(tempfile.TemporaryDirectory(prefix="quorker-", dir="/tmp"))

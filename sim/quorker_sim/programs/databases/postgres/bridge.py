@@ -99,7 +99,7 @@ class Bridge(Engine[SqlSession]):
         with on_real_machine():
             self._close_sessions()
             self._monitor.has_new_commit()  # Dropping temporary tables is a commit too.
-        if not (self.process.site.is_over or self.process.stopping.is_set()):
+        if not (self.process.world.is_over or self.process.stopping.is_set()):
             self._turn_into_gaps(NOT_LOST)
 
     def _turn_into_gaps(self, ending: str) -> None:
@@ -119,7 +119,7 @@ class Bridge(Engine[SqlSession]):
 
     @property
     def _now(self) -> float:
-        return self.process.site.seconds()
+        return self.process.world.seconds()
 
     def _is_due(self, at: float) -> bool:
         return at <= self._now + 1 / SECOND
@@ -345,11 +345,11 @@ class Bridge(Engine[SqlSession]):
             error[wire.DETAIL] = PROCESS_ID.sub(
                 lambda pid: str(self._number_of(int(pid[0]))), error[wire.DETAIL]
             )
-        self.process.site.note(f"PostgreSQL reports {code}")
+        self.process.world.note(f"PostgreSQL reports {code}")
         return {**error, wire.CODE: code, wire.MESSAGE: message}
 
     def _tell_wait(self, session: SqlSession, pids: Sequence[int]) -> None:
-        self.process.site.note("PostgreSQL waits for a lock")
+        self.process.world.note("PostgreSQL waits for a lock")
         holders = (each for each in self._living() if each.has_started and each.backend.pid in pids)
         names = (
             Text(
@@ -361,7 +361,7 @@ class Bridge(Engine[SqlSession]):
 
     def _tell_all(self, session: SqlSession, lines: Iterable[NarratedLine]) -> None:
         """Most runs record no story, and so never produce the lines."""
-        if self.process.site.trace.story is None:
+        if self.process.world.trace.story is None:
             return
         for text, topics, is_outlined in lines:
             self.tell(session, text, topics, is_outlined=is_outlined)

@@ -58,7 +58,7 @@ class RedisEngine(Engine[RedisSession]):
             self._has_started = True
         if self._is_durable is None:
             process = here()
-            random = Random(key(process.site.case.seed, "snapshots", process.name, process.computer.starts))
+            random = Random(key(process.world.case.seed, "snapshots", process.name, process.computer.starts))
             self._snapshots = Snapshots(self._server.checkpoint, random)
             self._is_shutting_down = False
             process.handlers[signal.SIGTERM] = self._shut_down
@@ -79,8 +79,8 @@ class RedisEngine(Engine[RedisSession]):
         for each in self.sessions:
             self._close(each)
         self._server.forget_unsaved()
-        if not self.process.site.is_over and (loss := self._lose_writes()):
-            self.process.site.tell(self.process.name, EventKind.NOTE, loss, outlined=1)
+        if not self.process.world.is_over and (loss := self._lose_writes()):
+            self.process.world.tell(self.process.name, EventKind.NOTE, loss, outlined=1)
 
     def _lose_writes(self) -> str:
         """Drop what the ended process had not saved, and return the words for that."""
@@ -164,7 +164,7 @@ class RedisEngine(Engine[RedisSession]):
         replies, session.untold = session.untold, []
         if session.command[0].upper() in HANDSHAKE:
             return
-        if self.process.site.trace.story is not None:
+        if self.process.world.trace.story is not None:
             text, is_outlined = session.narrator.line(session.command, replies)
             self.tell(session, text, is_outlined=is_outlined)
         if any(isinstance(each, Status) and each.text.startswith(UNKNOWN) for each in replies):

@@ -38,7 +38,7 @@ Performers: TypeAlias = dict[type, Callable[[Any], None]]
 """Maps each class of effects to the function that performs an effect of that class."""
 
 
-class MemberHost(ABC):
+class SimMember(ABC):
     """Simulates a member's machine, with a clock and a disk. `raft` is the running member's core,
     or None while the member is down."""
 
@@ -110,7 +110,7 @@ class MemberHost(ABC):
     def forget(self) -> None:
         """Drop everything that the crashed process held in memory."""
 
-    # These are called for every event, so a host may assign its core's methods to them directly.
+    # These are called for every event, so a subclass may assign its core's methods to them directly.
     drain: Callable[[], Sequence[object]]  # the effects to perform now
     deadline: Callable[[], int | None]  # when `tick_core` has something to do, in the node's milliseconds
     observe_core: Callable[[int], None]
@@ -489,7 +489,7 @@ def _leader_must_apply(raft: Raft) -> bool:
     return raft.commit_index > raft.applying_index and raft.leader == raft.node_id
 
 
-def leader_of[HostT: MemberHost](nodes: Mapping[NodeId, HostT]) -> HostT | None:
+def leader_of[MemberT: SimMember](nodes: Mapping[NodeId, MemberT]) -> MemberT | None:
     """Return the running leader of the highest term."""
     leading = [
         (raft.term, node.id)

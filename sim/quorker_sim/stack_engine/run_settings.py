@@ -1,7 +1,7 @@
 """Lists the troubles that a search adds to its runs, beside the planned faults.
 
 They make bugs likelier, and would falsify a deployment. Each kind of run chooses its own, in
-`StackRun.troubles_of`. The defaults are those of production.
+`StackRun.settings_of`. The defaults are those of production.
 """
 
 from collections.abc import Generator, Iterable, Mapping
@@ -30,7 +30,7 @@ REPAIRING_TIMERS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Troubles:
+class RunSettings:
     call_seconds: float = timing.CALL_SECONDS
     file_sizes: Mapping[str, Any] = field(default_factory=dict[str, Any])  # for `NodeConfig`
     slow_disk_writes: int = 0  # A member calls its disk slow after this many slow writes.
@@ -44,10 +44,10 @@ class Troubles:
     takes_shortcuts: bool = False  # A dial ignores cut links, and the story waits for no sync or recovery.
 
 
-NO_TROUBLES: Final = Troubles()
+OF_PRODUCTION: Final = RunSettings()
 
 
-def search_troubles(case: Case[OnStack], *, stretches_timers: bool = False) -> Troubles:
+def search_settings(case: Case[OnStack], *, stretches_timers: bool = False) -> RunSettings:
     """Return the troubles that all searches have. A file with `timing` only gets small files."""
     file_sizes = {
         "segment_bytes": case.disk.segment_bytes,
@@ -57,11 +57,11 @@ def search_troubles(case: Case[OnStack], *, stretches_timers: bool = False) -> T
         "keep_entries": case.subject.machine.keep_entries,
     }
     if case.subject.timing:
-        return Troubles(file_sizes=file_sizes, takes_shortcuts=True)
+        return RunSettings(file_sizes=file_sizes, takes_shortcuts=True)
     jobs = case.subject.jobs
     clients = frozenset(range(1, jobs.clients + 1))
     staying = frozenset({1}) if jobs.timing == "default" else clients - {0 if case.seed % 2 else jobs.clients}
-    troubles = Troubles(
+    troubles = RunSettings(
         CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True, takes_shortcuts=True
     )
     if jobs.ttl_ms < LONG_LEASE_MS or not stretches_timers:

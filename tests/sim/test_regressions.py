@@ -29,7 +29,7 @@ from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cases.faults import Fault, FaultKind, Target
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, OpKind, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.members.driver import SimMember
@@ -216,7 +216,9 @@ def test_first_new_member_can_join_through_a_snapshot_that_does_not_name_it() ->
     The new node ignored a snapshot that did not name it, and got the same one forever.
     """
     case = Case(
-        BareRaft(voters=1, spares=1, ops=(Op(200 * MS, OpKind.ADD_VOTER, 2),)), seed=1, chaos_ns=400 * MS
+        BareRaft(voters=1, spares=1, ops=(MemberOp(200 * MS, OpKind.ADD_VOTER, 2),)),
+        seed=1,
+        chaos_ns=400 * MS,
     )
     assert run_case(case).violation is None
 
@@ -253,7 +255,7 @@ def test_members_campaign_again_after_their_disks_recover() -> None:
     A stalled disk counted as stalled until its next write, which only a leader would have caused.
     """
     stalls = tuple(Fault(190 * MS, FaultKind.DISK_STALL, 300 * MS, Target.ANY, node) for node in (1, 2, 3))
-    case = Case(BareRaft(ops=(Op(195 * MS, OpKind.PROPOSE, 0),)), seed=15, chaos_ns=700 * MS, plan=stalls)
+    case = Case(BareRaft(ops=(ProposeOp(195 * MS, 0),)), seed=15, chaos_ns=700 * MS, plan=stalls)
     assert run_case(case).violation is None
 
 
@@ -274,11 +276,11 @@ def test_two_snapshots_may_wait_for_a_slow_state_machine() -> None:
     A second snapshot became durable before the first was installed, and the load of the first was
     taken for the second.
     """
-    proposals = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 190, 10))
+    proposals = tuple(ProposeOp(at * MS, 0) for at in range(150, 190, 10))
     snapshots = tuple(Fault(at * MS // 4, FaultKind.SNAPSHOT, MS, Target.LEADER) for at in range(800, 840))
     slow = Fault(0, FaultKind.SLOW_APPLIER, 900 * MS, Target.ANY, 4, amount=30 * MS)
     for seed in range(5, 10):
-        ops = (*proposals, Op(200 * MS, OpKind.ADD_LEARNER, 4))
+        ops = (*proposals, MemberOp(200 * MS, OpKind.ADD_LEARNER, 4))
         case = Case(BareRaft(spares=1, ops=ops), seed=seed, chaos_ns=400 * MS, plan=(slow, *snapshots))
         assert run_case(case).violation is None
 
@@ -289,7 +291,7 @@ def test_frozen_leader_learns_whether_its_snapshot_was_delivered() -> None:
     It dropped its report while the process was frozen, so the leader waited for it forever.
     """
     case = Case(
-        BareRaft(voters=1, spares=1, ops=(Op(410 * MS + 7_600, OpKind.ADD_VOTER, 2),)),
+        BareRaft(voters=1, spares=1, ops=(MemberOp(410 * MS + 7_600, OpKind.ADD_VOTER, 2),)),
         seed=27888751945778,
         chaos_ns=697 * MS,
         disk=DiskKnobs(median_ns=4_478_341),

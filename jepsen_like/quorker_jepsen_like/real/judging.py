@@ -9,7 +9,7 @@ from quorker_jepsen_like.enqueues import settled_jobs
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioWorkload
 from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.verdict import RealVerdict, judge
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import TaskOp
 from quorker_transport.client.client import open_client
 
 
@@ -27,4 +27,4 @@ async def judge_cluster(
 async def _probe(cluster: LinkedCluster, node: int, workload: ScenarioWorkload) -> None:
     """Enqueues a job through this member."""
     async with open_client([cluster.addresses[node]], name=f"probe{node}") as connection:
-        await workload.enqueue([], connection, Op(0, OpKind.ENQUEUE, node, work_ms=1), DEFINITE_SECONDS)
+        await workload.enqueue([], connection, TaskOp(0, node, work_ms=1), DEFINITE_SECONDS)

@@ -67,7 +67,7 @@ class OfMembers(OfCluster):
         subject = case.of(Members).subject
         return size._replace(
             clients=size.clients + (subject.jobs.colocated if isinstance(subject, WithClients) else 0),
-            amounts=size.amounts + sum(op != _with_defaults(op) for op in subject.ops),
+            amounts=size.amounts + sum(op != op.with_defaults() for op in subject.ops),
             odd_times=sum(op.at_ns % MS > 0 for op in subject.ops),
         )
 
@@ -131,17 +131,12 @@ def _resized(case: Case[Members], voters: int, spares: int) -> Case:
     )
 
 
-def _up_to(count: int, op: Op) -> Op:
+def _up_to[T: Op](count: int, op: T) -> T:
     """Let the member or client `count` take over the operation of one with a higher number."""
     return replace(op, node=min(op.node, count))
 
 
-def _with_defaults(op: Op) -> Op:
-    """Return the operation with default options. The choice of a voter to remove is kept."""
-    return Op(op.at_ns, op.kind, op.node, replaces=op.replaces)
-
-
 def _smaller_op(op: Op) -> Candidates[Op]:
     """Yield the operation with default options, and at a whole millisecond."""
-    yield _with_defaults(op), f"a plain {op.kind}"
+    yield op.with_defaults(), f"a plain {op.kind}"
     yield replace(op, at_ns=op.at_ns - op.at_ns % MS), f"{op.kind} at {op.at_ns // MS} ms"

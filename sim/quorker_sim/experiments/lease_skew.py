@@ -23,7 +23,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
@@ -120,7 +120,7 @@ def holder_cut_off(skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Case[Jo
         for number in range(CUTS)
     )
     end_ns = start_ns + 2 * CUTS * cut_ns
-    jobs = tuple(Op(at, OpKind.ENQUEUE, 1, priority=-1) for at in range(lease_ns // 2, end_ns, lease_ns // 4))
+    jobs = tuple(EnqueueOp(at, 1, priority=-1) for at in range(lease_ns // 2, end_ns, lease_ns // 4))
     return Case(
         JobsOnCore(
             raft=RaftKnobs(election_ms=lease_ms * 15 // 100, heartbeat_ms=lease_ms * 3 // 100),

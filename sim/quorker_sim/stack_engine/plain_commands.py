@@ -21,7 +21,7 @@ from quorker_sim.client_requests.enqueues import EnqueuingClient
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead, unrecorded
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, Requests, StoreRequests
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind, SendOp
 from quorker_sim.cluster.stories.narration.naming import caller_in
 from quorker_sim.cluster.stories.words import asked_about, asked_to, format_record
 from quorker_sim.oracles.applied_entries import Order
@@ -366,7 +366,7 @@ class CommandWorkload(RealWorkload):
     async def _probe(self, client: RealClient) -> None:
         if client.declares_tasks:  # jobs may wait for a worker with their task
             client.subscribe()
-        order = client.enqueue(Op(0, OpKind.SEND, client.id))
+        order = client.enqueue(SendOp(0, client.id))
         client.recorder.on_probe(order)
         while order.fate == "asked":  # noqa: ASYNC110  # there is no event to wait for
             await trio.sleep(POLL_SECONDS)

@@ -9,7 +9,7 @@ from quorker_sim import run
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 from tests.support.lone_store import LoneStore
@@ -20,7 +20,7 @@ def differences(ahead_ms, *instants):
     from 1 s to 10 s."""
     fault = Fault(1_000 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 9_000 * MS, Target.FOLLOWER, 1, ahead_ms)
     jobs = JobsKnobs(clients=3, colocated=3, supports=NEWEST)
-    work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 200 % 3) for at_ms in range(200, 16_000, 200))
+    work = tuple(EnqueueOp(at_ms * MS, 1 + at_ms // 200 % 3) for at_ms in range(200, 16_000, 200))
     found = run(Case(JobsOnCore(ops=work, jobs=jobs), 1, chaos_ns=16_000 * MS, plan=(fault,))).check()
     return [clock_differences(found.at(at).leader.store) for at in instants]
 

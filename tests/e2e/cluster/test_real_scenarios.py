@@ -39,7 +39,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_targets import links_across, links_cut_by
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, EnqueueOp, LockOp, Op, OpKind, RecurOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.files.codec import slots_of_op
 from quorker_sim.cluster.files.real_processes import (
@@ -95,7 +95,7 @@ async def test_job_of_a_frozen_worker_goes_to_another_worker(tmp_path: Path) -> 
             voters=1,
             raft=RaftKnobs(election_ms=400),
             jobs=JobsKnobs(clients=2, colocated=0, ttl_ms=2000, work_ms=800),
-            ops=(Op(0, OpKind.ENQUEUE, 1),) * 4 + (Op(SECOND // 2, OpKind.ENQUEUE, 2),) * 4,
+            ops=(EnqueueOp(0, 1),) * 4 + (EnqueueOp(SECOND // 2, 2),) * 4,
         ),
         chaos_ns=4 * SECOND,
         plan=(Fault(SECOND // 2, FaultKind.CLIENT_PAUSE, 3 * SECOND, node=1),),
@@ -320,8 +320,8 @@ async def test_each_supported_scenario_key_changes_what_a_client_does(
 @pytest.mark.slow
 @pytest.mark.trio
 async def test_options_of_jobs_and_locks_reach_real_members(tmp_path: Path) -> None:
-    unique = Op(0, OpKind.ENQUEUE, 1, unique=True, queue="other", delay_ms=300, timeout=100)
-    locks = [Op(0, OpKind.LOCK, client, wait=True, hold_ms=100) for client in (1, 2)]
+    unique = EnqueueOp(0, 1, unique=True, queue="other", delay_ms=300, timeout=100)
+    locks = [LockOp(0, client, wait=True, hold_ms=100) for client in (1, 2)]
     case = Case(JobsOnCore(voters=1, ops=(*[unique] * 10, *locks)), chaos_ns=SECOND // 10)
     found = await run_real(Scenario("mine", case), 1, tmp_path)
     assert [call.outcome for call in found.calls if call.kind == "enqueue"] == ["ok"] * 10
@@ -499,7 +499,7 @@ def test_checker_reports_a_broken_guarantee_of_each_further_operation(
     ],
 )
 def test_checker_reports_slots_that_fired_twice_or_were_not_made_up_for(misfire, slots, wrong) -> None:
-    record = CallLog(schedules={"tick": {Op(0, OpKind.RECUR, 0, misfire=misfire)}})
+    record = CallLog(schedules={"tick": {RecurOp(0, 0, misfire=misfire)}})
     jobs = {
         str(number): JobDetailRow.of(
             GOOD_RECORD, tags=[], headers={RECURRING_HEADER: "tick", SLOT_HEADER: str(slot)}

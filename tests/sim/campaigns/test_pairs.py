@@ -15,7 +15,7 @@ from quorker_sim.campaigns.pairs import (
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 
@@ -28,7 +28,7 @@ def occasions_met(delay_ms):
         JobsOnCore(
             jobs=JobsKnobs(compare_entries=True, colocated=0, work_ms=1),
             machine=MachineKnobs(snapshot_every=2),
-            ops=(Op(500 * MS, OpKind.ENQUEUE, 1, priority=1, delay_ms=delay_ms),),
+            ops=(EnqueueOp(500 * MS, 1, priority=1, delay_ms=delay_ms),),
         ),
         chaos_ns=2_000 * MS,
         plan=(

@@ -1,7 +1,5 @@
 """Inspecting a run: instants are exact, and violations come with their replay command."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess
@@ -17,11 +15,12 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, with_reference
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, SimulationOnCore
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.experiments.views import DOWN
 from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
 from quorker_sim.scenario_files.replay_tokens import case_of
@@ -37,7 +36,7 @@ from quorker_sim.world.violation import Violation
 pytestmark = pytest.mark.slow
 
 CASE = Case(
-    BareRaft(ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 10))),
+    BareRaft(ops=tuple(ProposeOp(at * MS, 0) for at in range(150, 600, 10))),
     seed=5,
     chaos_ns=600 * MS,
     plan=(Fault(300 * MS, FaultKind.CRASH, 200 * MS, Target.LEADER),),
@@ -188,7 +187,9 @@ def test_check_keeps_the_notes_and_the_traceback_of_a_users_violation() -> None:
     first.value.add_note("order 7")
     r = run(CASE)
     r.report = replace(
-        r.report, case=CASE.turned_into(SimulationOnCore, simulation="shop:simulation"), violation=first.value
+        r.report,
+        case=with_reference(turned_into(CASE, SimulationOnCore), "shop:simulation"),
+        violation=first.value,
     )
     with pytest.raises(Violation) as raised:
         r.check()
@@ -252,7 +253,7 @@ def test_importing_quorker_sim_loads_its_submodules_only_on_first_use() -> None:
 
 def test_inspected_state_of_a_real_stack_run_agrees_with_its_events() -> None:
     crash = Fault(1_500 * MS, FaultKind.CRASH, 300 * MS, Target.LEADER)
-    ops = (Op(1_200 * MS, OpKind.ENQUEUE, 2),)
+    ops = (EnqueueOp(1_200 * MS, 2),)
     finished = run(
         Case(JobsOnStack(jobs=JobsKnobs(2), ops=ops), 1, chaos_ns=2_000 * MS, plan=(crash,))
     ).check()

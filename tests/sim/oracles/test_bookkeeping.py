@@ -10,7 +10,7 @@ from quorker_core.raft import membership, replication
 from quorker_core.raft.progress import FollowerProgress
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import DrawnOp, EnqueueOp, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always, around, bug, instead, planted
@@ -41,7 +41,7 @@ def test_bookkeeping_mistake_in_raft_is_reported(text):
 
 
 def test_caller_that_is_never_told_of_the_end_of_its_job_is_reported(monkeypatch):
-    ops = Op(400 * MS, OpKind.ENQUEUE, 1, delay_ms=300), Op(500 * MS, OpKind.SURVEY, 1)
+    ops = EnqueueOp(400 * MS, 1, delay_ms=300), DrawnOp(500 * MS, OpKind.SURVEY, 1)
     case = Case(
         JobsOnCore(voters=1, ops=ops, jobs=JobsKnobs(clients=1, compare_entries=True)), calm_ns=SECOND
     )

@@ -16,7 +16,7 @@ from quorker_core.raft.log import RaftLog
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import DiskKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog
@@ -72,7 +72,7 @@ def test_broken_raft_invariant_is_reported_as_a_violation(node: Any) -> None:
 
 
 def test_oracle_rejects_disks_from_which_no_store_can_be_rebuilt() -> None:
-    jobs = CASE.turned_into(JobsOnCore).changed(ops=(Op(100 * MS, OpKind.ENQUEUE, 1),), chaos_ns=1_000 * MS)
+    jobs = CASE.turned_into(JobsOnCore).changed(ops=(EnqueueOp(100 * MS, 1),), chaos_ns=1_000 * MS)
     cluster = JobsCluster(jobs, Trace())
     cluster.suffer()
     for node in cluster.nodes.values():

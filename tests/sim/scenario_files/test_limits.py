@@ -14,7 +14,7 @@ from quorker_sim.cases.devices import ClockKnobs, DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import OpKind, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import ELECTIONS_IN_RECOVERY
@@ -34,7 +34,7 @@ TROUBLE = (
     Fault(280 * MS, FaultKind.SNAPSHOT, 0, Target.LEADER),
 )
 BARE = Case(
-    BareRaft(ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(100, 400, 20))),
+    BareRaft(ops=tuple(ProposeOp(at * MS, 0) for at in range(100, 400, 20))),
     seed=1,
     chaos_ns=400 * MS,
     plan=TROUBLE,

@@ -12,7 +12,7 @@ from quorker_sim.cases.devices import ClockKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
 from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import LockOp, MemberOp, OpKind, PlainOp, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.core_engine.network.wire import size_of
 from quorker_sim.disks.record_disk import DurableLog
@@ -46,7 +46,7 @@ def fault(kind: FaultKind, at_ms: int = 10, for_ms: int = 37, node: int = 1) -> 
 def big_case(seed: int = 5) -> Case:
     plan = tuple(fault(kind, at) for at, kind in enumerate(FaultKind))
     traps = (Trap(Point.DURABLE, 3, MS), Trap(Point.VOTED, 1, MS))
-    ops = tuple(Op(at * MS, OpKind.PROPOSE, 1 + at % 5) for at in range(40))
+    ops = tuple(ProposeOp(at * MS, 1 + at % 5) for at in range(40))
     return Case(
         BareRaft(voters=5, spares=1, traps=traps, ops=ops),
         seed,
@@ -126,7 +126,7 @@ def test_members_and_clients_are_removed_separately() -> None:
         kinds = [op.kind for op in case.subject.ops]
         return "held" if case.subject.jobs.clients >= 2 and {OpKind.LOCK, OpKind.REMOVE} <= {*kinds} else ""
 
-    ops = (Op(MS, OpKind.LOCK, 4), Op(MS, OpKind.REMOVE, 6), Op(MS, OpKind.CLOSE, 1))
+    ops = (LockOp(MS, 4), MemberOp(MS, OpKind.REMOVE, 6), PlainOp(MS, OpKind.CLOSE, 1))
     case = big_case().turned_into(JobsOnCore, jobs=JobsKnobs(clients=4, colocated=3), ops=ops)
     case = case.changed(clocks=(SLOW_CLOCK,) * 10)
     found = shrink(case, judged(judge)).case
@@ -176,7 +176,7 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
         MS,
     ),
     "operations are plain, at whole milliseconds": (
-        Case(BareRaft(ops=(Op(7_654_321, OpKind.PROPOSE, 1, count=4),)), 1),
+        Case(BareRaft(ops=(ProposeOp(7_654_321, 1, count=4),)), 1),
         lambda case: bool(case.subject.ops),
         lambda case: case.subject.ops[0].count == 1 and not case.subject.ops[0].at_ns % MS,
         True,
@@ -206,7 +206,7 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
         [True],
     ),
     "the chaos is short": (
-        Case(BareRaft(ops=(Op(640 * MS, OpKind.PROPOSE, 1),)), 1),
+        Case(BareRaft(ops=(ProposeOp(640 * MS, 1),)), 1),
         lambda case: any(op.at_ns >= 100 * MS for op in case.subject.ops),
         lambda case: case.chaos_ns < 202 * MS,
         True,

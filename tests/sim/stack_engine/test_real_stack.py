@@ -16,7 +16,7 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, Op, OpKind, UseOp
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import check_keys
@@ -38,7 +38,7 @@ ALONE = Case(
     JobsOnStack(
         voters=1,
         jobs=JobsKnobs(clients=1, colocated=0, slots=8, work_ms=5),
-        ops=tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in (*[200] * 4, *range(220, 780, 80))),
+        ops=tuple(EnqueueOp(at_ms * MS, 1) for at_ms in (*[200] * 4, *range(220, 780, 80))),
         restores=True,
     ),
     chaos_ns=SECOND,
@@ -115,7 +115,7 @@ def test_oracle_notices_a_grant_that_is_missing_from_a_shared_message(monkeypatc
 
 
 def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
-    ops = (Op(100 * MS, OpKind.ENQUEUE, 1, timeout=1),) * 8
+    ops = (EnqueueOp(100 * MS, 1, timeout=1),) * 8
     case = ALONE.changed(chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
     assert run_case(case).violation is None
     with planted(MUTANTS["real-worker-completes-stopped-jobs"]):
@@ -158,7 +158,7 @@ def test_every_supported_fault_and_operation_runs():
     [
         ({"jobs": None}, r"add \[jobs\]"),
         ({"plan": (Fault(0, FaultKind.FILTER, MS),)}, "cannot run filter, because TCP"),
-        ({"ops": (Op(0, OpKind.USE, 1),)}, "use needs an App"),
+        ({"ops": (UseOp(0, 1),)}, "use needs an App"),
         ({"application": True}, "cannot run enqueue, because the clients of an application"),
         ({"jobs": JobsKnobs(piece=3)}, "jobs.piece: real processes"),
         ({"real": False}, "restores: only real members"),
@@ -212,7 +212,7 @@ def test_last_voter_recovers_from_a_power_cut_during_the_removal_of_the_other(re
         JobsOnStack(
             voters=2,
             jobs=JobsKnobs(clients=1, colocated=0, ttl_ms=5_000),
-            ops=(Op(1_500 * MS, OpKind.REMOVE, removed),),
+            ops=(MemberOp(1_500 * MS, OpKind.REMOVE, removed),),
         ),
         chaos_ns=1_800 * MS,
         plan=(crash,),

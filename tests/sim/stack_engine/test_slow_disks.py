@@ -8,7 +8,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.world.units import MS
@@ -18,7 +18,7 @@ CASE = Case(
     JobsOnStack(
         voters=3,
         jobs=JobsKnobs(clients=3, colocated=0, slots=8, work_ms=5),
-        ops=tuple(Op((1_050 + 4 * number) * MS, OpKind.ENQUEUE, 1 + number % 3) for number in range(36)),
+        ops=tuple(EnqueueOp((1_050 + 4 * number) * MS, 1 + number % 3) for number in range(36)),
     ),
     seed=1,
     chaos_ns=1_500 * MS,

@@ -2,9 +2,9 @@
 0.1.0 store them as `amount`."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
-from quorker_sim.cluster.cases.operations import ACTIONS, QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind, op_with
 
 Parts: TypeAlias = Mapping[str, tuple[int, Sequence[object]]]
 """Maps each field of an operation to the position of its lowest bit in the encoding number, and to
@@ -17,29 +17,10 @@ CRONS: Final = 7 * ("* * * * * *", "*/2 * * * * *") + ("* * * * * *", "61 * * * 
 ACTS: Final = ("every", "cron", "pause", "resume", "trigger", "remove", "every", "every")
 
 K = OpKind
-PLAIN: Final = (K.READ, K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.CLOSE)
-OF_SCRIPTED_FETCH: Final = ("wait_for_ms", "work_ms", "renew", "then")
-OF_DEPLOYMENTS: Final = {
-    (K.ENQUEUE, "work_ms"): "work",
-    (K.ENQUEUE, "call"): "task",
-    (K.LOCK, "lock_name"): "name",
-    (K.OFFER, "patience_ms"): "wait_for",
-    (K.SET_RULE, "call"): "tenant",
-}
-"""Maps the fields that only a file with [cluster] can set to their keys in such a file."""
-USUAL: Final = Op(0, K.FETCH, 0)
-
-
-def _written(*names: str) -> Parts:
-    """Return fields that only a file can set, so that each number keeps its meaning."""
-    return {name: (0, (getattr(USUAL, name),)) for name in names}
-
-
 PARTS: Final[Mapping[OpKind, Parts]] = {
     K.PROPOSE: {"count": WHOLE},
     K.SWAP: {"replaces": WHOLE},
     **{kind: {"job": WHOLE} for kind in (K.DELETE, K.REQUEUE, K.EDIT, K.CALL_OFF)},
-    **{kind: {} for kind in PLAIN},
     K.ENQUEUE: {
         "unique": (0, (True, *7 * (False,))),
         "queue": (3, QUEUES),
@@ -49,7 +30,6 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "key": (10, range(2)),
         "jitter": (11, FLAG),
         "patience_ms": (12, (80, 400, 2_000, 10_000)),
-        **_written("asks_existed", "work_ms", "call", "padding"),
         "poison": (20, FLAG),  # Seeds never draw numbers with this bit.
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},
@@ -58,13 +38,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "resource": (0, range(2)),
         "wait": (1, FLAG),
         "hold_ms": (2, range(1, 257)),
-        **_written("wait_for_ms", "lock_name"),
     },
-    K.FETCH: {"draw": WHOLE, **_written(*OF_SCRIPTED_FETCH)},
-    K.OFFER: {"draw": WHOLE, **_written("patience_ms")},
-    K.SET_RULE: {"draw": WHOLE, **_written("call")},
-    K.INCREMENT: {"draw": WHOLE, **_written("counter", "patience_ms")},
-    **{kind: {"draw": WHOLE, **_written("counter")} for kind in (K.READ_LOCAL, K.READ_LINEAR)},
     K.LEASED_LOCK: {
         "resource": (0, range(2)),
         "wait": (1, FLAG),
@@ -75,7 +49,6 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
     K.CANCEL_FETCH: {"for_ms": (0, range(1, 257))},
     K.PAUSE_QUEUE: {"queue": (0, QUEUES), "paused": (1, FLAG)},
     K.PULL: {"both_queues": (0, FLAG), "count": (1, range(1, 5))},
-    K.USE: {"action": (0, ACTIONS[:1]), "draw": WHOLE},
     K.RECUR: {
         "name": (0, ("tick", "tock")),
         "act": (1, ACTS),
@@ -85,29 +58,23 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "grace_ms": (10, (0, 50, 200, 1_000)),
         "queue": (12, QUEUES),
         "unique": (13, (*7 * (False,), True)),
-        **_written("start_ms", "end_ms"),
         "limited": (16, FLAG),
     },
 }
-"""Lists the encoded fields by kind of operation. Other kinds draw their details from the number
-itself."""
+"""Lists the encoded fields by kind of operation. Other kinds have no options, or draw their
+details from the number itself."""
 DRAWN: Final[Parts] = {"draw": WHOLE}
 FORMER_KEYS: Final = {"every": "interval", "jobs": "count"}
 """Maps keys of the `amount` table in files of version 0.1.0 to their current names."""
 
 
-def parts_of(kind: OpKind) -> Parts:
-    """Return the fields of operations of this kind."""
-    return PARTS.get(kind, DRAWN)
-
-
 def op_from_number(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
     """Return an operation whose options are decoded from the bits of `number`."""
-    parts = parts_of(kind).items()
-    return Op(at_ns, kind, node, **{name: _decoded(part, number) for name, part in parts})
+    options = {name: _decoded(part, number) for name, part in PARTS.get(kind, DRAWN).items()}
+    return op_with(RECORDS[kind], {"at_ns": at_ns, "kind": kind, "node": node, **options})
 
 
-def _decoded(part: tuple[int, Sequence[object]], number: int) -> Any:
+def _decoded(part: tuple[int, Sequence[object]], number: int) -> object:
     shift, values = part
     if part is WHOLE:  # `len` would overflow in a browser, where Python has 32 bits.
         return number

@@ -31,7 +31,17 @@ from quorker_sim.cluster.cases.knobs import (
     SizeKnobs,
     StoreKnobs,
 )
-from quorker_sim.cluster.cases.operations import Move, Op
+from quorker_sim.cluster.cases.operations import (
+    HOLD_MS,
+    AppOp,
+    DeploymentOp,
+    FetchOp,
+    LockOp,
+    MemberOp,
+    Move,
+    Op,
+    RaftOp,
+)
 from quorker_sim.cluster.cases.oracle_names import OF_RAFT, consequences_of
 from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.units import MS
@@ -122,6 +132,10 @@ class Members(OfQuorker):
         members = map(member_id, range(1, self.node_count + 1))
         return [*dict.fromkeys([*members, *self.processes_of_clients])]
 
+    def ops_of[T: Op](self, record: type[T]) -> list[T]:
+        """Return the operations that have this record."""
+        return [op for op in self.ops if isinstance(op, record)]
+
     def waiting_ns(self, calm_ns: int) -> int:
         """Return how much longer than `calm_ns` the recovery may take."""
         return 0
@@ -193,9 +207,9 @@ class WithClients(Members):
         # live.
         longest_ns = (jobs.work_ms * (1 if jobs.reliable else 4) + 2 * jobs.ttl_ms) * MS
         outlasts_default = longest_ns >= calm_ns == CALM_NS
-        script_ms = max(
-            (op.wait_for_ms + max(op.work_ms, op.hold_ms * (1 + op.wait)) for op in self.ops), default=0
-        )
+        fetches = (op.wait_for_ms + max(op.work_ms, HOLD_MS) for op in self.ops_of(FetchOp))
+        locks = (op.wait_for_ms + op.hold_ms * (1 + op.wait) for op in self.ops_of(LockOp))
+        script_ms = max([0, *fetches, *locks])
         if script_ms > SHORT_WORK_MS:
             return longest_ns + script_ms * MS
         return longest_ns if outlasts_default or jobs.work_ms > SHORT_WORK_MS else 0
@@ -204,6 +218,8 @@ class WithClients(Members):
 @dataclass(frozen=True, kw_only=True)
 class SimulationOnCluster(UsersSimulation, WithClients):
     """A user's `Simulation` has quorker's members and clients, or hosts in their places."""
+
+    ops: tuple[MemberOp, ...] = ()
 
     @property
     def first_nodes(self) -> int:
@@ -255,8 +271,11 @@ class OnCore(Members):
         yield from super().why_idle(fault, disk)
 
 
+@dataclass(frozen=True, kw_only=True)
 class BareRaft(OnCore):
     """Raft members without a job store get proposals, reads and changes of their membership."""
+
+    ops: tuple[RaftOp, ...] = ()
 
     @property
     def clients(self) -> int:
@@ -344,8 +363,11 @@ class JobsOnStack(OnStack):
     keep_going: bool = False
 
 
+@dataclass(frozen=True, kw_only=True)
 class BuiltInApp(JobsOnStack):
     """An App of the simulator, and an operator, use the public API."""
+
+    ops: tuple[AppOp, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -382,6 +404,7 @@ class SimulationOnStack(SimulationOnCluster, OnStack):
 class Deployment(OnStack):
     """A file with `[cluster]` asks what production will do, and its run does only what it says."""
 
+    ops: tuple[DeploymentOp, ...] = ()
     deployment: DeploymentKnobs = field(default_factory=DeploymentKnobs)
     round_trips: tuple[RoundTrip, ...] = ()
     keep_going: bool = False

@@ -5,7 +5,7 @@ which subject it has. Only the reader knows that. It checks the keys with `limit
 `Case` to everything else.
 """
 
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
@@ -23,7 +23,7 @@ from quorker_sim.cluster.cases.knobs import (
     SizeKnobs,
     StoreKnobs,
 )
-from quorker_sim.cluster.cases.operations import Move, Op
+from quorker_sim.cluster.cases.operations import IN_DEPLOYMENTS, EnqueueOp, Move, Op, op_with
 from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     BuiltInApp,
@@ -102,10 +102,15 @@ class CaseKeys:
         """Return the election timeout of real members, or 0 if the file has none."""
         return 0 if self.raft.election_ms == RaftKnobs().election_ms else self.raft.election_ms
 
+    @property
+    def delayed(self) -> list[EnqueueOp]:
+        return [op for op in self.ops if isinstance(op, EnqueueOp) and op.delay_ms]
+
     @cached_property
     def case(self) -> Case[OfQuorker]:
         """Return the case, without the keys that its subject does not have."""
-        return Case(self._kind().like(self), *(getattr(self, name) for name in OF_WORLD))
+        keys = replace(self, ops=tuple(map(_in_deployment, self.ops))) if self.deployment else self
+        return Case(self._kind().like(keys), *(getattr(self, name) for name in OF_WORLD))
 
     def _kind(self) -> type[OfQuorker]:
         if self.store:
@@ -117,3 +122,8 @@ class CaseKeys:
         if self.real:
             return BuiltInApp if self.application else JobsOnStack
         return JobsOnCore if self.jobs else BareRaft
+
+
+def _in_deployment(op: Op) -> Op:
+    record = IN_DEPLOYMENTS[op.kind]
+    return op if isinstance(op, record) else op_with(record, asdict(op))

@@ -216,10 +216,12 @@ def _with_room(keys: CaseKeys, *, has_budget: bool) -> CaseKeys:
         *(op.at_ns for op in keys.ops if op.at_ns > keys.chaos_ns + AFTER_CHAOS_NS),
         *(step.at_ns for step in keys.custom),
         # A delayed job must start before the recovery sets the clocks ahead.
-        *(op.at_ns + (op.delay_ms + op.patience_ms) * MS for op in keys.ops if keys.timing and op.delay_ms),
+        *(op.at_ns + (op.delay_ms + op.patience_ms) * MS for op in keys.delayed if keys.timing),
     ]
     chaos_ns = fitting_chaos_ns(keys.chaos_ns, keys.plan, times)
     if chaos_ns > keys.chaos_ns:
-        chaos_ns = max([chaos_ns, *(min(op.at_ns + op.patience_ms * MS, DURATION_MAX_NS) for op in keys.ops)])
+        chaos_ns = max(
+            [chaos_ns, *(min(op.at_ns + patience_of(op) * MS, DURATION_MAX_NS) for op in keys.ops)]
+        )
     events_max = keys.events_max if has_budget else keys.events_max * chaos_ns // keys.chaos_ns
     return replace(keys, chaos_ns=chaos_ns, events_max=events_max)

@@ -5,7 +5,6 @@ which changes between versions, and a saved run must keep the rules that it had.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import MISSING
 from functools import cache
 from typing import Final, cast
 
@@ -13,19 +12,38 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cases.units import WHOLE, Table
 from quorker_sim.cluster.cases.knobs import JobsKnobs, StoreKnobs
-from quorker_sim.cluster.cases.numbered_ops import FORMER_KEYS, OF_DEPLOYMENTS, op_from_number, parts_of
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.numbered_ops import FORMER_KEYS, op_from_number
+from quorker_sim.cluster.cases.operations import IN_DEPLOYMENTS, Op, OpKind, op_with
 from quorker_sim.scenario_files.case_codec import READABLE, Codec, FieldSpec, read_number, slots_of, values_of
+
+OF_DEPLOYMENTS: Final = {
+    (OpKind.ENQUEUE, "work_ms"): "work",
+    (OpKind.ENQUEUE, "call"): "task",
+    (OpKind.LOCK, "lock_name"): "name",
+    (OpKind.OFFER, "patience_ms"): "wait_for",
+    (OpKind.SET_RULE, "call"): "tenant",
+}
+"""Maps the fields that only a file with [cluster] can set to their keys in such a file."""
 
 
 @cache
 def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[FieldSpec, ...]:
-    """Return the optional fields that operations of this kind have."""
-    return tuple(slot for slot in slots_of(Op, form) if slot.attribute in parts_of(kind))
+    """Return the options that a file may give to operations of this kind."""
+    return slots_of(IN_DEPLOYMENTS[kind], form)[len(slots_of(Op)) :]
 
 
-def _required_slots(form: bool) -> list[FieldSpec]:
-    return [slot for slot in slots_of(Op, form) if slot.default is MISSING]
+def slots_of_all_ops(form: bool = READABLE) -> list[FieldSpec]:
+    """Return each key that some operation has, once."""
+    slots = {slot.key: slot for slot in slots_of(Op, form)}
+    for kind in OpKind:
+        slots |= {slot.key: slot for slot in slots_of_op(kind, form)}
+    return [*slots.values()]
+
+
+def changed_options(op: Op, form: bool = READABLE) -> list[FieldSpec]:
+    """Return the options of an operation whose values are not the defaults."""
+    options = slots_of(type(op), form)[len(slots_of(Op)) :]
+    return [slot for slot in options if getattr(op, slot.attribute) != slot.default]
 
 
 class ClusterCodec(Codec):
@@ -37,20 +55,30 @@ class ClusterCodec(Codec):
             table["level"] = item.level
         return table
 
+    def from_table[T](self, cls: type[T], table: object, where: str, form: bool = READABLE) -> T:
+        if cls is not Op:
+            return super().from_table(cls, table, where, form)
+        values = self.values_in(cls, table, where, form)
+        kind = values["kind"]
+        op = op_with(IN_DEPLOYMENTS[kind], values)
+        if not any((kind, slot.attribute) in OF_DEPLOYMENTS for slot in changed_options(op)):
+            op = op_with(RECORDS[kind], values)
+        assert isinstance(op, cls)
+        return op
+
     def _written_slots(self, item: object, form: bool) -> list[FieldSpec]:
         if not isinstance(item, Op):
             return super()._written_slots(item, form)
-        options = slots_of_op(item.kind, form)
-        given = [slot for slot in options if getattr(item, slot.attribute) != slot.default]
         # Write one option even though it has its default value. An operation without any option
         # would be read back as `amount = 1`, which may mean other values.
+        options = slots_of_op(item.kind, form)
         usual = [slot for slot in options if (item.kind, slot.attribute) not in OF_DEPLOYMENTS]
-        return [*_required_slots(form), *(given or usual[-1:])]
+        return [*slots_of(Op, form), *(changed_options(item, form) or usual[-1:])]
 
     def _allowed_slots(self, cls: type, given: Table, form: bool) -> Sequence[FieldSpec]:
         if cls is Op and given.get("kind") in values_of(OpKind):
-            return [*_required_slots(form), *slots_of_op(OpKind(given["kind"]), form)]
-        return super()._allowed_slots(cls, given, form)
+            return [*slots_of(Op, form), *slots_of_op(OpKind(given["kind"]), form)]
+        return slots_of_all_ops(form) if cls is Op else super()._allowed_slots(cls, given, form)
 
     def _with_usual_keys(self, cls: type, given: Table, where: str, form: bool) -> Table:
         if cls is JobsKnobs and "housed" in given:  # version 0.1.0 called `colocated` "housed"

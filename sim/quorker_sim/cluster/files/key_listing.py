@@ -12,6 +12,7 @@ from typing import Final, get_args, get_origin
 from quorker_sim.cases.fault_table import KINDS, rule_of
 from quorker_sim.cases.faults import FaultKind, Point, Step, Target
 from quorker_sim.cases.units import WHOLE, Unit
+from quorker_sim.cluster.cases import operations
 from quorker_sim.cluster.cases.deployments.vocabulary import (
     CHANGES,
     CLUSTER,
@@ -22,9 +23,9 @@ from quorker_sim.cluster.cases.deployments.vocabulary import (
     Key,
     Word,
 )
-from quorker_sim.cluster.cases.operations import OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.cluster.files.codec import slots_of_op
+from quorker_sim.cluster.files.codec import slots_of_all_ops, slots_of_op
 from quorker_sim.scenario_files.case_codec import FieldSpec, slots_of
 from quorker_sim.scenario_files.heading import Heading
 from quorker_sim.world.process_ids import ProcessId
@@ -137,8 +138,9 @@ def _meaning(cls: type) -> str:
 
 
 def _rows_of(cls: type) -> Iterator[tuple[str, ...]]:
-    comments = dict(_COMMENT.findall(inspect.getsource(cls)))
-    for slot in slots_of(cls):
+    source = inspect.getsource(operations if cls is Op else cls)
+    comments = dict(reversed(_COMMENT.findall(source)))
+    for slot in slots_of_all_ops() if cls is Op else slots_of(cls):
         if _record_in(slot.kind) is None:
             yield slot.key, _value(slot), _default(slot), comments.get(slot.attribute, "")
 

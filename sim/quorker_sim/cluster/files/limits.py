@@ -13,13 +13,23 @@ from quorker_sim.cases.units import duration_text
 from quorker_sim.cluster.cases.deployments.faults import why_impossible
 from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.numbered_ops import OF_DEPLOYMENTS, OF_SCRIPTED_FETCH, USUAL
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Move, Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    IN_DEPLOYMENTS,
+    OF_MEMBERSHIP,
+    CounterOp,
+    DeploymentOp,
+    IncrementOp,
+    Move,
+    Op,
+    OpKind,
+    SwapOp,
+)
 from quorker_sim.cluster.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
 from quorker_sim.cluster.cases.subjects import BareRaft, Deployment
 from quorker_sim.cluster.cases.variants import changes_versions, obstacle
 from quorker_sim.cluster.files import stack_limits
 from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.codec import OF_DEPLOYMENTS, changed_options
 from quorker_sim.scenario_files.limits import (
     ONLY_OF_HOSTS,
     numbers_of_fault,
@@ -40,16 +50,6 @@ AFTER_CHAOS_NS: Final = 50 * MS
 COUNTER_CHARS_MAX: Final = 40
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ, OpKind.RECONFIGURE})
 OF_CLUSTERS: Final = ("plan", "traps", "ops", "clocks", "jobs", "real", "simulation", "spares", "steady")
-CALLS_OF_DEPLOYMENTS: Final = (
-    "enqueue",
-    "offer",
-    "fetch",
-    "lock",
-    "increment",
-    "read-local",
-    "read-linear",
-    "set-rule",
-)
 
 
 def check_keys(keys: CaseKeys, where: str) -> None:
@@ -160,20 +160,18 @@ def _of_op(op: Op, keys: CaseKeys) -> Iterator[str]:
     yield from too_late(op, keys.chaos_ns + AFTER_CHAOS_NS, keys.case, "ask")
     yield from _op_problems(op, keys)
     yield from out_of_range(op)
-    if len(op.counter) > COUNTER_CHARS_MAX or not op.counter.isprintable():
-        yield f"counter: {op.counter!r:.80} must have at most {COUNTER_CHARS_MAX} characters, all printable"
-    if op.kind is OpKind.FETCH and keys.jobs and not keys.jobs.reliable:
-        for name in OF_SCRIPTED_FETCH:
-            if getattr(op, name) != getattr(USUAL, name):
-                yield f"{name.removesuffix('_ms')}: this fetch acts at random; add reliable = true to [jobs]"
-    if not keys.deployment:
-        for (kind, name), key_there in OF_DEPLOYMENTS.items():
-            if op.kind is kind and getattr(op, name) != getattr(USUAL, name):
-                yield (
-                    f"{name.removesuffix('_ms')}: {kind} has this option only in a file with [cluster], "
-                    f"where its key is `{key_there}`; leave it out"
-                )
-    if op.kind is OpKind.SWAP and op.replaces not in keys.case.nodes:
+    counter = op.counter if isinstance(op, CounterOp | IncrementOp) else ""
+    if len(counter) > COUNTER_CHARS_MAX or not counter.isprintable():
+        yield f"counter: {counter!r:.80} must have at most {COUNTER_CHARS_MAX} characters, all printable"
+    for slot in changed_options(op):
+        if op.kind is OpKind.FETCH and slot.key != "draw" and keys.jobs and not keys.jobs.reliable:
+            yield f"{slot.key}: this fetch acts at random; add reliable = true to [jobs]"
+        if (key_there := OF_DEPLOYMENTS.get((op.kind, slot.attribute))) and not keys.deployment:
+            yield (
+                f"{slot.key}: {op.kind} has this option only in a file with [cluster], "
+                f"where its key is `{key_there}`; leave it out"
+            )
+    if isinstance(op, SwapOp) and op.replaces not in keys.case.nodes:
         yield f"replaces: {op.replaces} must be from 1 to {len(keys.case.nodes)}"
 
 
@@ -203,7 +201,7 @@ def _of_deployment(keys: CaseKeys) -> Iterator[str]:
         yield f"deployment.leader: {keys.deployment.leader} must be from 1 to {keys.voters}"
     for name in {*keys.deployment.without} - {*SAFEGUARDS}:
         yield f"deployment.without: {name!r} must be one of: {', '.join(SAFEGUARDS)}"
-    for kind in {op.kind for op in keys.ops} - {*CALLS_OF_DEPLOYMENTS, *OF_MEMBERSHIP}:
+    for kind in {op.kind for op in keys.ops if not issubclass(IN_DEPLOYMENTS[op.kind], DeploymentOp)}:
         yield f"ops: a deployment has no {kind}; leave it out"
     if any(each.one not in names or each.other not in names for each in keys.round_trips):
         yield f"round_trips: each must be between two of: {', '.join(names)}"

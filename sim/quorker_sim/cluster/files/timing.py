@@ -11,13 +11,14 @@ from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cases.fields import HOUR_NS
 from quorker_sim.cases.units import Table, duration_text
 from quorker_sim.cluster.cases.long_work import waiting_ns
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind, ProposeOp, PullOp, RecurOp, SendOp
 from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.world.units import MS, SECOND
 
+K = FaultKind
 BARE: Final = {"at", "kind", "node"}
 OF_REAL_STACK: Final = ("ttl", "timing")
 OF_TWINS: Final = ("ttl", "election", "heartbeat", "retransmit", "stuck")
@@ -53,9 +54,7 @@ def with_timing(keys: CaseKeys, written: Table, where: str) -> CaseKeys:
     # An operation without options means `amount = 1`, whose patience suits only fast timeouts.
     written_ops: list[Table] = written.get("ops", [])
     ops = zip(keys.ops, written_ops, strict=True)
-    keys = replace(
-        keys, ops=tuple(Op(op.at_ns, op.kind, op.node) if {*names} == BARE else op for op, names in ops)
-    )
+    keys = replace(keys, ops=tuple(op.with_defaults() if {*names} == BARE else op for op, names in ops))
     # A new leader renews all sessions, so that of a dead client may last twice its time to live.
     needed_ms = ELECTIONS_IN_RECOVERY * keys.raft.election_ms + (2 * keys.jobs.ttl_ms if keys.jobs else 0)
     return keys if "calm" in written else replace(keys, calm_ns=min(HOUR_NS, keys.calm_ns + needed_ms * MS))
@@ -78,9 +77,7 @@ def fitting_budget(keys: CaseKeys) -> int:
     if keys.simulation:  # Its budget is renewed as time passes.
         return keys.events_max
     length_ns = keys.chaos_ns + waiting_ns(keys.case)
-    requests = sum(
-        keys.chaos_ns // (op.interval_ms * MS) if op.kind is OpKind.RECUR else op.count for op in keys.ops
-    )
+    requests = sum(_requests_of(op, keys.chaos_ns) for op in keys.ops)
     each = (
         EVENTS_PER_SECOND * length_ns // SECOND
         + EVENTS_PER_HEARTBEAT * length_ns // (keys.raft.heartbeat_ms * MS)
@@ -90,7 +87,10 @@ def fitting_budget(keys: CaseKeys) -> int:
     return min(max(keys.events_max, each * processes), EVENTS_LIMIT)
 
 
-K = FaultKind
+def _requests_of(op: Op, chaos_ns: int) -> int:
+    if isinstance(op, RecurOp):
+        return chaos_ns // (op.interval_ms * MS)
+    return op.count if isinstance(op, ProposeOp | SendOp | PullOp) else 1
 
 
 def doubts_of_timing(keys: CaseKeys, written: Container[str]) -> Iterator[str]:
@@ -113,7 +113,7 @@ def doubts_of_timing(keys: CaseKeys, written: Container[str]) -> Iterator[str]:
             f"jobs.grace: a worker that stops gives its jobs only {jobs.grace_ms}ms to finish; "
             f'for the default shutdown timeout of real workers, set grace = "{SHUTDOWN_SECONDS:g}s"'
         )
-    due_ns = max((op.at_ns + op.delay_ms * MS for op in keys.ops if op.delay_ms), default=0)
+    due_ns = max((op.at_ns + op.delay_ms * MS for op in keys.delayed), default=0)
     if due_ns > keys.chaos_ns:
         yield (
             f"chaos: a delayed job starts early, because the simulator sets the clocks ahead at "

@@ -13,7 +13,7 @@ from quorker_sim.cases.case import Case, by_time, with_plan
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, LockOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.network.message_keys import FILTERED
@@ -77,7 +77,7 @@ def _contending(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Case[J
     """Let all clients request one lock at once, and let many enqueue with the same unique key."""
     at_ns = draw.between(_first_leader_ns(case), case.chaos_ns)
     clients = range(1, jobs.clients + 1)
-    locks = [Op(at_ns, K.LOCK, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
+    locks = [LockOp(at_ns, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
     unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _draw_ops(draw, case, (K.ENQUEUE,), 6)]
     return case.changed(ops=(*case.subject.ops, *locks, *unique))
 

@@ -13,7 +13,7 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.faults import FaultKind, Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore, JobsOnStack
 from quorker_sim.cluster.cases.variants import obstacle, with_ops
 from quorker_sim.cluster.generators import on_stack as real_stack
@@ -207,7 +207,7 @@ def _with_new_members(case: CaseT) -> CaseT:
     if not case.subject.spares or not draw.chance(500_000):
         return case
     joining = draw.sample(case.nodes[case.subject.voters :], draw.between(1, case.subject.spares))
-    ops = [Op(draw.below(case.chaos_ns), OpKind.ADD_MEMBER, node) for node in joining]
+    ops = [MemberOp(draw.below(case.chaos_ns), OpKind.ADD_MEMBER, node) for node in joining]
     return with_ops(case, ops)
 
 

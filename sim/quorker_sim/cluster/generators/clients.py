@@ -11,7 +11,7 @@ from quorker_sim.cases.case import Case, by_time, with_plan
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind, PauseQueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import with_jobs, with_ops
 from quorker_sim.world.randomness import Stream
@@ -154,8 +154,8 @@ def with_every_operation(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     resumed_ns = paused_ns + draw.below(chaos_ns // 2)
     ops += [
         replace(killer, poison=True),
-        Op(paused_ns, K.PAUSE_QUEUE, draw.between(1, clients), queue=queue),
-        Op(resumed_ns, K.PAUSE_QUEUE, draw.between(1, clients), queue=queue, paused=False),
+        PauseQueueOp(paused_ns, draw.between(1, clients), queue=queue),
+        PauseQueueOp(resumed_ns, draw.between(1, clients), queue=queue, paused=False),
     ]
     strikes = [_strike(draw, case, kind) for kind in STRIKES]
     knobs = {"invisibility_ms": draw.choice((1_500, 300)), "max_lost_deliveries": draw.between(2, 4)}

@@ -11,7 +11,7 @@ from quorker_sim.cases.fault_rules import DAMAGE, DAMAGE_OF_FILES, DAMAGE_OF_LOG
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
 from quorker_sim.cases.fields import DRAW_MAX
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import DrawnOp, JobOp, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
 from quorker_sim.cluster.cases.variants import UNNOTICED, at_level, with_jobs, with_ops
 from quorker_sim.generators.world import draw_fault, draw_some, narrowed
@@ -79,7 +79,9 @@ def with_reconfigurations(case: Case[BareRaft]) -> Case[BareRaft]:
     if not case.subject.spares or draw.below(2):
         return case
     ops = [
-        Op(draw.below(case.chaos_ns), OpKind.RECONFIGURE, draw.choice((0, node)), draw=draw.below(DRAW_MAX))
+        DrawnOp(
+            draw.below(case.chaos_ns), OpKind.RECONFIGURE, draw.choice((0, node)), draw=draw.below(DRAW_MAX)
+        )
         for node in draw.between(1, 4) * [*case.nodes]
     ]
     faults = [
@@ -107,7 +109,7 @@ def with_low_disks(case: Case[JobsOnCore], share_ppm: int) -> Case[JobsOnCore]:
         if draw.below(4)
     ]
     ops = [
-        Op(begin_ns + draw.below(length_ns), OpKind.DELETE, client, job=draw.below(1 << 16))
+        JobOp(begin_ns + draw.below(length_ns), OpKind.DELETE, client, job=draw.below(1 << 16))
         for client in 2 * [*range(1, case.subject.jobs.clients + 1)]
     ]
     return with_plan(with_ops(case, ops), faults)

@@ -11,7 +11,7 @@ from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, StackCaseT
 from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.files.stack_limits import FURTHER_OPS, LIKELY_OPS
@@ -91,7 +91,7 @@ def with_changes_of_members(draw: Stream, case: StackCaseT) -> StackCaseT:
         kind = draw.choice((K.SWAP, K.SWAP, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE))
         ops.append(Op(at_ns, kind, old if kind is K.REMOVE else spare, replaces=old if kind is K.SWAP else 1))
         if kind is K.ADD_LEARNER and draw.below(2):
-            ops.append(Op(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare))
+            ops.append(MemberOp(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare))
     return case.changed(ops=by_time(ops))
 
 

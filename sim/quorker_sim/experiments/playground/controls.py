@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cases.fields import HOUR_MS, HOUR_NS
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 from quorker_sim.world.units import MS
@@ -82,7 +82,7 @@ class Controls:
         crash, pause, stall = (Damage(kind, member) for kind in (K.CRASH, K.PAUSE, K.DISK_STALL))
         is_up = nodes[member].raft is not None
         is_frozen = nodes[member].paused
-        has_jobs = self.case.subject.has_job_store
+        has_jobs = isinstance(self._cluster, JobsCluster)
         is_active = is_up and not is_frozen
         effects = {
             "enqueue": [Effect(self._enqueue, (member,))] if self._has_worker(member) else [],
@@ -152,8 +152,8 @@ class Controls:
 
     def _enqueue(self, member: int) -> None:
         assert isinstance(self._cluster, JobsCluster)
-        op = Op(self._instant(), OpKind.ENQUEUE, member, patience_ms=HOUR_MS)
-        self.case = self.case.changed(ops=(*self.case.subject.ops, op))
+        op = EnqueueOp(self._instant(), member, patience_ms=HOUR_MS)
+        self.case = self.case.with_subject(replace(self.case.subject, ops=(*self.case.subject.ops, op)))
         self._cluster.schedule(op)
 
     def _instant(self) -> int:

@@ -26,7 +26,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.member import membership_changes
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import UseOp
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
@@ -73,7 +73,7 @@ def of_api(seed: int) -> Case:
 def of_enqueues(seed: int) -> Case:
     """Return a case without faults in which an App only enqueues. Some of its jobs wait for a
     child, which is rare in the profiles."""
-    ops = tuple(Op((1_100 + 60 * at) * MS, OpKind.USE, 1, action="enqueue", draw=at) for at in range(12))
+    ops = tuple(UseOp((1_100 + 60 * at) * MS, 1, action="enqueue", draw=at) for at in range(12))
     jobs = JobsKnobs(clients=1, colocated=0, slots=4)
     return Case(BuiltInApp(voters=1, ops=ops, jobs=jobs), seed, chaos_ns=2_000 * MS, calm_ns=30_000 * MS)
 

@@ -18,7 +18,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs, SizeKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Move, Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, Move, Op, OpKind, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
 from quorker_sim.cluster.cases.variants import at_level, obstacle, with_ops
 from quorker_sim.cluster.generators.cases import Profile
@@ -420,7 +420,7 @@ def timed_delays(seed: int) -> Case:
     draw = Stream(seed, "timed delays")
     by_ms = draw.between(2_000, HOUR_MS) * (-1 if seed % 2 else 1)
     fault = Fault(400 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 400 * MS, Target.ALL, amount=by_ms)
-    ops = [Op(at_ms * MS, OpKind.ENQUEUE, 1, delay_ms=draw.between(1_000, 4_000)) for at_ms in (300, 600)]
+    ops = [EnqueueOp(at_ms * MS, 1, delay_ms=draw.between(1_000, 4_000)) for at_ms in (300, 600)]
     jobs = JobsKnobs(clients=1, colocated=0, ttl_ms=5_000, reliable=True)
     return Case(
         JobsOnCore(voters=draw.choice((1, 3)), ops=tuple(ops), jobs=jobs),
@@ -528,7 +528,7 @@ def cut_off_from_leaders(seed: int) -> Case:
         Fault(at_ns, FaultKind.ISOLATE, 250 * MS, Target.FOLLOWER, draw.between(1, 3))
         for at_ns in _times(case, 300, 350)
     ]
-    ops = [Op(at_ns, OpKind.ENQUEUE, draw.between(1, 3), patience_ms=40) for at_ns in _times(case, 250, 3)]
+    ops = [EnqueueOp(at_ns, draw.between(1, 3), patience_ms=40) for at_ns in _times(case, 250, 3)]
     return _healthy(
         case,
         plan=tuple(plan),
@@ -630,7 +630,7 @@ def late_grants(seed: int) -> Case:
     case = expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(3_000, 3_500)))
     at_ns = draw.between(700, 900) * MS
     stall = Fault(at_ns, FaultKind.LINE_STALL, draw.between(1_200, 1_800) * MS, node=draw.between(1, 3))
-    ops = tuple(Op(at_ns + place * MS, OpKind.ENQUEUE, 1) for place in range(4))
+    ops = tuple(EnqueueOp(at_ns + place * MS, 1) for place in range(4))
     jobs = JobsKnobs(clients=2, colocated=0, slots=2, work_ms=1_000, reliable=True, stuck_ms=2_500)
     return _healthy(case, plan=(stall,), ops=ops, jobs=jobs)
 
@@ -672,7 +672,7 @@ def joining(seed: int) -> Case:
     """Return a case in which an operator adds a fourth member."""
     case = retiring(seed)
     at_ns = Stream(seed, "joining").below(case.chaos_ns)
-    return with_ops(case.changed(spares=1, steady=False), [Op(at_ns, OpKind.ADD_MEMBER, 4)])
+    return with_ops(case.changed(spares=1, steady=False), [MemberOp(at_ns, OpKind.ADD_MEMBER, 4)])
 
 
 # ---------------------------------------------------------------------- disks
@@ -699,7 +699,7 @@ def dying(seed: int) -> Case:
     return _staged(
         case,
         plan=tuple(plan),
-        ops=tuple([Op(at_ns, OpKind.PROPOSE, 1 + at_ns // MS % 3) for at_ns in _times(case, 20, 2)]),
+        ops=tuple([ProposeOp(at_ns, 1 + at_ns // MS % 3) for at_ns in _times(case, 20, 2)]),
         raft=HASTY | {"pre_vote": True},
         network=NetworkKnobs(median_ns=MS // 4),
         disk={"segment_bytes": 1_024, "median_ns": 2 * MS, "latency": "uniform"},

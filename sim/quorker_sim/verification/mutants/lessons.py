@@ -18,7 +18,7 @@ from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
@@ -48,7 +48,7 @@ def _frozen_past_its_lease(seed: int) -> Case:
     freeze = Fault(500 * MS, FaultKind.PAUSE, 1_500 * MS, node=seed % 3 + 1)
     jobs = JobsKnobs(colocated=3, work_ms=1_000, reliable=True)
     return Case(
-        JobsOnCore(ops=(Op(400 * MS, OpKind.ENQUEUE, 1),), jobs=jobs),
+        JobsOnCore(ops=(EnqueueOp(400 * MS, 1),), jobs=jobs),
         seed,
         chaos_ns=3 * SECOND,
         plan=(freeze,),

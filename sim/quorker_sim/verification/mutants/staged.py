@@ -10,7 +10,7 @@ from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import RaftKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, OpKind, ProposeOp, SwapOp
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
@@ -26,11 +26,9 @@ def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: Networ
     So the old and the new voters each have a majority without a common member. There are no other
     operations before the split, so the two sides differ by the change alone.
     """
-    ops = [Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 60 * MS, 5 * MS)]
-    ops.append(Op(_CHANGED_NS, OpKind.SWAP, 4, replaces=3))
-    ops.extend(
-        Op(at_ns, OpKind.PROPOSE, node) for at_ns in range(130 * MS, 300 * MS, 4 * MS) for node in (1, 2)
-    )
+    ops = [ProposeOp(at_ns, 1) for at_ns in range(30 * MS, 60 * MS, 5 * MS)]
+    ops.append(SwapOp(_CHANGED_NS, 4, replaces=3))
+    ops.extend(ProposeOp(at_ns, node) for at_ns in range(130 * MS, 300 * MS, 4 * MS) for node in (1, 2))
     begin = Fault(15 * MS, FaultKind.CAMPAIGN, MS, node=1)
     split = Fault(_CHANGED_NS + split_ns, FaultKind.SPLIT, 180 * MS, amount=0b10010)
     return Case(
@@ -90,7 +88,7 @@ def reborn(seed: int) -> Case:
     )
     return Case(
         BareRaft(
-            ops=tuple(Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 180 * MS, MS)),
+            ops=tuple(ProposeOp(at_ns, 1) for at_ns in range(30 * MS, 180 * MS, MS)),
             raft=RaftKnobs(election_ms=40, heartbeat_ms=8, pre_vote=False, check_quorum=False),
         ),
         seed=seed,
@@ -114,7 +112,7 @@ def waking(seed: int) -> Case:
     return Case(
         BareRaft(
             voters=5,
-            ops=tuple(Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 130 * MS, 2 * MS)),
+            ops=tuple(ProposeOp(at_ns, 1) for at_ns in range(30 * MS, 130 * MS, 2 * MS)),
             raft=RaftKnobs(election_ms=60, heartbeat_ms=8, pre_vote=False, check_quorum=False),
         ),
         seed=seed,
@@ -127,12 +125,12 @@ def waking(seed: int) -> Case:
 def shuffled(seed: int) -> Case:
     """Return a case in which a new member gets a long log entry by entry, out of order and with
     duplicates."""
-    ops = [Op(at_ns, OpKind.PROPOSE, 0, count=4) for at_ns in range(100 * MS, 200 * MS, 4 * MS)]
+    ops = [ProposeOp(at_ns, 0, count=4) for at_ns in range(100 * MS, 200 * MS, 4 * MS)]
     return Case(
         BareRaft(
             voters=1,
             spares=1,
-            ops=(*ops, Op(210 * MS, OpKind.ADD_LEARNER, 2)),
+            ops=(*ops, MemberOp(210 * MS, OpKind.ADD_LEARNER, 2)),
             raft=RaftKnobs(max_append_bytes=1),
         ),
         seed=seed,
@@ -155,11 +153,11 @@ def overwritten(seed: int) -> Case:
         Fault(59 * MS, FaultKind.DISK_STALL, draw.between(35, 60) * MS, node=5),
         Fault(draw.between(68, 75) * MS, FaultKind.CAMPAIGN, MS, node=2),
     )
-    ops = (Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 50 * MS, 5 * MS))
+    ops = (ProposeOp(at_ns, 1) for at_ns in range(30 * MS, 50 * MS, 5 * MS))
     return Case(
         BareRaft(
             voters=5,
-            ops=(*ops, Op(60 * MS, OpKind.PROPOSE, 1, count=4)),
+            ops=(*ops, ProposeOp(60 * MS, 1, count=4)),
             raft=RaftKnobs(election_ms=60, heartbeat_ms=8, pre_vote=False, check_quorum=False),
         ),
         seed=seed,

@@ -16,7 +16,7 @@ from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore, OnCore
 from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.generators.faults import with_crashes_at_first_start
@@ -47,7 +47,7 @@ def _upgraded(
     """Return a case with slow commits, in which three members are upgraded in turn and a spare one
     is not."""
     steps = [Fault(at * MS, FaultKind.UPGRADE, 0, node=node) for node, at in enumerate(steps_ms, 1)]
-    work = [Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 20 % 3) for at_ms in range(100, 1_900, 20)]
+    work = [EnqueueOp(at_ms * MS, 1 + at_ms // 20 % 3) for at_ms in range(100, 1_900, 20)]
     return Case(
         JobsOnCore(
             spares=1,

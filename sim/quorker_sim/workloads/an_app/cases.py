@@ -11,7 +11,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
-from quorker_sim.cluster.cases.operations import ACTIONS, Op, OpKind
+from quorker_sim.cluster.cases.operations import ACTIONS, Op, OpKind, PlainOp, UseOp
 from quorker_sim.cluster.cases.subjects import BareRaft, BuiltInApp
 from quorker_sim.cluster.generators.on_stack import (
     APP_FAULTS,
@@ -131,8 +131,8 @@ def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltIn
     chunk holds. Then a backup is taken, and a member may lose its disk and copy everything."""
     late_ns = 3 * case.chaos_ns // 4
     ops += [
-        Op(READY_NS + 400 * MS, K.USE, 1, action="fill", draw=draw.below(DRAW_MAX)),
-        Op(late_ns, K.USE, 1, action="back-up"),
+        UseOp(READY_NS + 400 * MS, 1, action="fill", draw=draw.below(DRAW_MAX)),
+        UseOp(late_ns, 1, action="back-up"),
     ]
     jobs = JobsKnobs(clients=2, colocated=draw.below(2))
     machine = MachineKnobs(snapshot_every=0, keep_entries=0)
@@ -149,7 +149,7 @@ def with_failed_jobs(seed: int) -> Case[BuiltInApp]:
     draw = Stream(seed, "failed jobs")
     voters = draw.choice((3, 3, 3, 3, 3, 1))
     times_ms = (1_100, 1_500, 2_000, 2_600, 6_400)
-    ops = tuple(Op(at * MS, K.USE, 1, action="fail-jobs", draw=draw.below(DRAW_MAX)) for at in times_ms)
+    ops = tuple(UseOp(at * MS, 1, action="fail-jobs", draw=draw.below(DRAW_MAX)) for at in times_ms)
     jobs = JobsKnobs(clients=1, colocated=0, slots=4)
     machine = MachineKnobs(snapshot_every=draw.choice((0, 25)), keep_entries=0)
     subject = BuiltInApp(voters=voters, ops=ops, jobs=jobs, machine=machine)
@@ -187,12 +187,11 @@ def _uses(draw: Stream, case: Case[BuiltInApp], actions: Sequence[str], count: i
     left_out += draw.below(2) * ["damage-history"]
     kinds = [action for action in actions if action not in left_out]
     for _ in range(count):
-        yield Op(
+        yield UseOp(
             moment(draw, case),
-            K.USE,
             draw.between(1, 2),
             action=draw.choice(kinds),
             draw=draw.below(DRAW_MAX),
         )
     for _ in range(draw.below(3)):
-        yield Op(moment(draw, case), K.CLOSE, 2)
+        yield PlainOp(moment(draw, case), K.CLOSE, 2)

@@ -24,7 +24,7 @@ from quorker_sim.client_requests.scripts import disturbs_fetches
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, StoreRequests
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.operations import QUEUES, EnqueueOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import lock_on
@@ -384,7 +384,7 @@ class SimClient(SessionClient, EnqueuingClient):
 
     def probe(self) -> Order:
         """Enqueue a job to check that the cluster makes progress."""
-        order = self.enqueue(Op(0, OpKind.ENQUEUE, self.id, priority=-1))
+        order = self.enqueue(EnqueueOp(0, self.id, priority=-1))
         self.recorder.on_probe(order)
         self._send_pending()
         return order

@@ -16,7 +16,7 @@ from quorker_core.jobs.steps.commands import ENCLOSABLE, StepRecord
 from quorker_core.replay import UNDO
 from quorker_core.session_terms import Resolve
 from quorker_sim.client_requests.store import OUTCOME_MS, PATIENCE_MS
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.operations import QUEUES, EnqueueOp
 from quorker_sim.cluster.stories.facts import EDITED, name_in
 from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.workloads.store_alone.fitting import skipping_if_possible
@@ -49,7 +49,7 @@ class DurableClient(SimClient):
             self.later(self._draw.between(0, self._world.case.chaos_ns // MS // 2), self._enqueue_durable)
 
     def _enqueue_durable(self) -> None:
-        job, order = self.new_job(Op(0, OpKind.ENQUEUE, self.id))
+        job, order = self.new_job(EnqueueOp(0, self.id))
         if not self.calm:
             self.drawn_requests.enqueue((job._replace(task=DURABLE), order))
 

@@ -13,7 +13,7 @@ from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind, SendOp
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
@@ -54,7 +54,7 @@ class Trial:
         trouble(self)
         case = self._case
         chaos_ns = max(each.at_ns + each.for_ns for each in case.plan) + self._aftermath * MS
-        sends = (Op(at_ns, K.SEND, 1) for at_ns in range(300 * MS, chaos_ns, self._pause * MS))
+        sends = (SendOp(at_ns, 1) for at_ns in range(300 * MS, chaos_ns, self._pause * MS))
         return case.changed(
             chaos_ns=chaos_ns, plan=by_time(case.plan), ops=by_time((*case.subject.ops, *sends))
         )

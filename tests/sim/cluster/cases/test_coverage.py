@@ -19,7 +19,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.coverage import IN_BURSTS, NOTED, OF_WAITS, SITUATIONS
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import LockOp, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.file_disk import MachineDied, Trouble
 from quorker_sim.oracles.election_situations import Elections
@@ -191,7 +191,7 @@ def test_coverage_notes_a_renewal_that_is_sent_again_after_it_was_applied() -> N
 
 def noted_when(kind: FaultKind) -> dict[str, int]:
     """What is noted when a fault outlasts the lease of the client in the member's process."""
-    lock = Op(400 * MS, OpKind.LOCK, 1, hold_ms=256)
+    lock = LockOp(400 * MS, 1, hold_ms=256)
     plan = (Fault(460 * MS, kind, 1_700 * MS, Target.ANY, 1),)
     jobs = JobsKnobs(clients=1, colocated=1, ttl_ms=1_000)
     return run_case(Case(JobsOnCore(jobs=jobs, ops=(lock,)), 3, chaos_ns=2_200 * MS, plan=plan)).sometimes

@@ -10,7 +10,7 @@ from quorker_core.jobs.records import ordered
 from quorker_sim import run
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs, SizeKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.sizes import CONSTANTS, resized
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.generators.settings import SMALL
@@ -49,7 +49,7 @@ def test_patched_size_constants_are_restored_after_an_exception():
 
 @pytest.mark.parametrize(("unpacked_jobs", "packs"), [(0, False), (1, True)])
 def test_inspected_run_uses_the_size_constants_of_its_case(unpacked_jobs, packs):
-    ops = tuple(Op((200 + 10 * number) * MS, OpKind.ENQUEUE, 1) for number in range(8))
+    ops = tuple(EnqueueOp((200 + 10 * number) * MS, 1) for number in range(8))
     case = Case(JobsOnCore(voters=1, ops=ops, sizes=SizeKnobs(unpacked_jobs=unpacked_jobs)))
     jobs = run(case).check().at("900ms").node(1).store.jobs
     assert (len(jobs.recent) < len(jobs)) is packs

@@ -23,7 +23,7 @@ from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import RaftKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, OpKind, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.disks.record_disk import DurableLog
@@ -83,7 +83,7 @@ def test_faults_never_wipe_half_of_the_members_at_once() -> None:
 def test_limit_on_wiped_disks_follows_the_number_of_voters_after_membership_changes() -> None:
     """One of four voters may lose its data. After two have left, none may."""
     wipe = Fault(300 * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 2)
-    gone = (Op(100 * MS, OpKind.REMOVE, 3), Op(160 * MS, OpKind.REMOVE, 4))
+    gone = (MemberOp(100 * MS, OpKind.REMOVE, 3), MemberOp(160 * MS, OpKind.REMOVE, 4))
     case = Case(BareRaft(voters=4, spares=1), 1, plan=(wipe,))
     assert "fault wipe" in run_case(case).sometimes
     assert "fault wipe" not in run_case(case.changed(ops=gone)).sometimes
@@ -167,7 +167,7 @@ def test_disk_damage_breaks_no_guarantee(profile: Profile, seeds: int) -> None:
 @pytest.mark.parametrize("files", [False, True])
 def test_leader_and_member_notice_that_the_members_disk_was_rolled_back(files: bool) -> None:
     """No operator reports the old disk, but the leader remembers more than it holds."""
-    ops = tuple(Op(at_ms * MS, OpKind.PROPOSE, 0) for at_ms in range(200, 800, 5))
+    ops = tuple(ProposeOp(at_ms * MS, 0) for at_ms in range(200, 800, 5))
     fault = Fault(400 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.FOLLOWER, 2, UNNOTICED)
     case = Case(
         BareRaft(ops=ops, raft=RaftKnobs(election_ms=200, heartbeat_ms=10)),

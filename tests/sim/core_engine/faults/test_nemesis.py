@@ -15,7 +15,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.cluster.generators.faults import OF_CLIENTS, OF_HOSTS
@@ -116,7 +116,7 @@ def test_frozen_member_handles_its_waiting_messages_in_one_batch_when_it_resumes
 
 def test_crash_of_a_slow_node_breaks_no_guarantee() -> None:
     case = Case(
-        BareRaft(ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(100, 700, 10))),
+        BareRaft(ops=tuple(ProposeOp(at * MS, 0) for at in range(100, 700, 10))),
         seed=4,
         chaos_ns=800 * MS,
         plan=(

@@ -20,7 +20,7 @@ from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.core_engine.network.wire import FLIPPED_EVERY, LIMITS, Wire, pieces, size_of
@@ -116,7 +116,7 @@ def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all_of
 
 def test_encoding_messages_as_real_bytes_does_not_change_a_run() -> None:
     """Nothing else in a run depends on the encoded bytes."""
-    ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 5))
+    ops = tuple(ProposeOp(at * MS, 0) for at in range(150, 600, 5))
     plan = (Fault(300 * MS, FaultKind.CRASH, 20 * MS),)
     case = Case(BareRaft(ops=ops), seed=5, chaos_ns=600 * MS, plan=plan)
     plain, real = (
@@ -136,7 +136,7 @@ def test_encoding_messages_as_real_bytes_does_not_change_a_run() -> None:
 
 
 def test_run_with_resets_recovers() -> None:
-    ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 2))
+    ops = tuple(ProposeOp(at * MS, 0) for at in range(150, 600, 2))
     plan = tuple(
         Fault(at * MS, FaultKind.CONNECTION_RESET, MS, node=1 + at % 3) for at in range(200, 600, 20)
     )

@@ -15,7 +15,7 @@ from quorker_sim import NotTested, run
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import ROUND
-from quorker_sim.cluster.cases.operations import ACTIONS, Op, OpKind
+from quorker_sim.cluster.cases.operations import ACTIONS, MemberOp, OpKind, SwapOp
 from quorker_sim.cluster.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
@@ -96,7 +96,7 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
         jobs=JobsKnobs(clients=1, colocated=0, supports=NEWEST - 1),
         machine=MachineKnobs(snapshot_every=15, snapshot_failure_ppm=600_000),
         plan=(*plan, Fault(1_500 * MS, FaultKind.DISK_STALL, 300 * MS, node=2)),
-        ops=[Op(1_600 * MS, OpKind.SWAP, 4, replaces=1)],
+        ops=[SwapOp(1_600 * MS, 4, replaces=1)],
     )  # fmt: skip
     report = run_case(case)
     assert report.violation is None
@@ -209,13 +209,13 @@ def test_overwritten_membership_change_is_not_acknowledged_after_a_snapshot_repl
     monkeypatch.setattr("quorker_sim.stack_engine.trial_operator.is_cut_off", lambda _: True)
     case = using(
         "read", *6 * ["enqueue"], voters=3, spares=1, every_ms=200, machine=MachineKnobs(snapshot_every=5, keep_entries=0),
-        ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)],
+        ops=[MemberOp(1_100 * MS, OpKind.ADD_MEMBER, 4)],
     )  # fmt: skip
     assert [run_case(replace(case, seed=seed)).violation for seed in range(2)] == [None, None]
 
 
 def test_membership_change_that_is_acknowledged_but_not_made_is_rejected():
-    case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
+    case = using("read", voters=3, spares=1, ops=[MemberOp(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"
 
 

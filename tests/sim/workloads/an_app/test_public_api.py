@@ -8,7 +8,7 @@ import pytest
 from quorker.recurring import TimingOptions
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import UseOp
 from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.an_app.answers import ANSWERS, Having, InAnyOrder, disagreement
@@ -19,9 +19,7 @@ from quorker_sim.world.units import MS
 
 
 def using(*actions, seed=0):
-    ops = tuple(
-        Op((1_100 + 40 * at) * MS, OpKind.USE, 1, action=action, draw=at) for at, action in enumerate(actions)
-    )
+    ops = tuple(UseOp((1_100 + 40 * at) * MS, 1, action=action, draw=at) for at, action in enumerate(actions))
     jobs = JobsKnobs(clients=1, colocated=0, slots=4)
     return Case(BuiltInApp(voters=1, ops=ops, jobs=jobs), seed, chaos_ns=2_000 * MS, calm_ns=30_000 * MS)
 

@@ -21,7 +21,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.store import StoreRequests
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import CancelFetchOp, DrawnOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles.model.malformed_commands import EXTREME, MALFORMED
 from quorker_sim.oracles.model.reference_model import ReferenceModel
@@ -76,7 +76,7 @@ def asked(kind: OpKind) -> tuple[Thinking, StoreRequests]:
 
 def test_client_subscribes_again_after_it_cancels_a_fetch() -> None:
     client, asks = asked(OpKind.CANCEL_FETCH)
-    asks.cancel_fetch(Op(0, OpKind.CANCEL_FETCH, 1))  # there is nothing more to cancel
+    asks.cancel_fetch(CancelFetchOp(0, 1))  # there is nothing more to cancel
     client.thoughts.pop()()
     fetch, *subscriptions = client.sent
     assert fetch == FetchJobs(("default",), 1)
@@ -153,7 +153,9 @@ def test_every_malformed_command_is_refused_with_a_reason() -> None:
 @pytest.mark.slow
 def test_client_sends_all_malformed_commands() -> None:
     case = Case(JobsOnCore(jobs=JobsKnobs(clients=1, colocated=0)), 1, calm_ns=5 * SECOND)
-    ops = tuple(Op((200 + 5 * place) * MS, OpKind.STRANGE, 1, draw=0) for place in range(len(STRANGE) + 1))
+    ops = tuple(
+        DrawnOp((200 + 5 * place) * MS, OpKind.STRANGE, 1, draw=0) for place in range(len(STRANGE) + 1)
+    )
     cluster = JobsCluster(case.changed(ops=ops), Trace())
     cluster.run()
     assert cluster.world.sometimes["strange command refused"] == len(MALFORMED)

@@ -11,7 +11,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import DrawnOp, OpKind, SendOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.stories.facts import name_in
 from quorker_sim.runner.any_case import build as build_cluster
@@ -37,9 +37,9 @@ def sent():
     client.later = lambda _, act: act()
     for seed in range(120):
         requests = DrawnRequests(client, replace(DURABLE, seed=seed))
-        requests.jobs(Op(0, OpKind.JOBS, 1))
+        requests.jobs(DrawnOp(0, OpKind.JOBS, 1))
         for number in range(20):
-            requests.command(Op(0, OpKind.COMMAND, 1, draw=number))
+            requests.command(DrawnOp(0, OpKind.COMMAND, 1, draw=number))
     return commands
 
 
@@ -90,7 +90,7 @@ def test_values_for_a_new_record_type_are_generated_from_its_declaration_alone()
 
 
 def test_random_edit_keeps_the_name_by_which_the_oracles_know_a_job():
-    case = Case(JobsOnCore(voters=1, ops=(Op(0, OpKind.SEND, 1),)))
+    case = Case(JobsOnCore(voters=1, ops=(SendOp(0, 1),)))
     cluster = build_cluster(case, Trace())
     cluster.run()
     job, *_ = cluster.jobs.current_store().jobs.values()

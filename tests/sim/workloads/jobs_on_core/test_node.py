@@ -11,7 +11,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.members.driver import leader_of
@@ -56,7 +56,7 @@ def test_leader_transfers_its_leadership_before_a_graceful_stop() -> None:
 
 @pytest.mark.slow
 def test_leader_promotes_a_new_learner_to_a_voter() -> None:
-    case = CASE.changed(spares=1, ops=(Op(500 * MS, OpKind.ADD_MEMBER, 4),))
+    case = CASE.changed(spares=1, ops=(MemberOp(500 * MS, OpKind.ADD_MEMBER, 4),))
     leader = leader_of(suffered(case=case).nodes)
     assert leader is not None
     assert leader.replica.raft.conf_state.voters == (1, 2, 3, 4)

@@ -6,7 +6,7 @@ from quorker_core.member.deliveries import Deliveries
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.world.units import MS
@@ -23,7 +23,7 @@ def attachments(*faults):
         found.append((dict(jobs), held))
         attach(deliveries, client, session_id, jobs)
 
-    enqueues = tuple(Op(at * MS, OpKind.ENQUEUE, 1) for at in (400, 410))
+    enqueues = tuple(EnqueueOp(at * MS, 1) for at in (400, 410))
     jobs = JobsKnobs(clients=1, colocated=0, slots=2, ttl_ms=1_000, work_ms=4_000)
     case = Case(JobsOnCore(voters=1, ops=enqueues, jobs=jobs), 0, chaos_ns=4_000 * MS, plan=faults)
     with patch.object(Deliveries, "attach", record):

@@ -12,7 +12,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.generators.faults import OF_FIRST_STARTS
 from quorker_sim.runner.any_case import run_case
@@ -101,7 +101,7 @@ def test_new_cluster_does_not_wait_after_a_crash_during_its_first_start(point: P
 @pytest.mark.parametrize("kind", [FaultKind.CRASH, FaultKind.DISK_LOW, FaultKind.FILE_FULL])
 def test_old_log_is_raised_although_members_crash_or_have_full_disks_meanwhile(kind: FaultKind) -> None:
     """The member leads again soon after its upgrade, and the fault strikes at each step of that."""
-    work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in range(100, 900, 50))
+    work = tuple(EnqueueOp(at_ms * MS, 1) for at_ms in range(100, 900, 50))
     for after_ms in range(2, 14):
         fault = Fault((500 + after_ms) * MS, kind, 100 * MS, node=1)
         jobs = JobsKnobs(clients=1, supports=OLD + after_ms % 5, serves_from=NEW)
@@ -142,7 +142,7 @@ def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
 @pytest.mark.parametrize("nth", [1, 2, 3])
 @pytest.mark.parametrize("files", [False, True])
 def test_old_log_is_raised_although_a_member_crashes_while_it_writes_the_raise(nth: int, files: bool) -> None:
-    work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in range(100, 1900, 100))
+    work = tuple(EnqueueOp(at_ms * MS, 1) for at_ms in range(100, 1900, 100))
     case = CASE.changed(
         jobs=JobsKnobs(colocated=3, supports=OLD, serves_from=NEW),
         disk=replace(CASE.disk, files=files),

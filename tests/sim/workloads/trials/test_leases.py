@@ -20,7 +20,17 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble, name_of, situation_of
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    DrawnOp,
+    EnqueueOp,
+    FetchOp,
+    LockOp,
+    MemberOp,
+    OpKind,
+    PlainOp,
+    SendOp,
+    UseOp,
+)
 from quorker_sim.cluster.cases.oracle_names import LOSSES
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
 from quorker_sim.cluster.cases.variants import with_jobs
@@ -53,11 +63,11 @@ ALONE = Case(
 )
 CUT_OFF = Fault(SECOND, FaultKind.CLIENT_ISOLATE, 1_800 * MS, client=1)
 LATE_CRASH = Fault(2_900 * MS, FaultKind.CRASH, 50 * MS, node=1)  # It excuses nothing before it.
-JOB, LOCK = Op(800 * MS, OpKind.ENQUEUE, 1), Op(800 * MS, OpKind.LOCK, 1, hold_ms=2_000)
+JOB, LOCK = EnqueueOp(800 * MS, 1), LockOp(800 * MS, 1, hold_ms=2_000)
 
 
 def of_app(case, action, draws=3):
-    ops = tuple(Op(800 * MS, OpKind.USE, 1, action=action, draw=draw) for draw in range(draws))
+    ops = tuple(UseOp(800 * MS, 1, action=action, draw=draw) for draw in range(draws))
     return case.turned_into(BuiltInApp, ops=ops)
 
 
@@ -130,7 +140,7 @@ def test_holder_that_is_slightly_late_for_the_ttl_of_its_lock_is_noticed_on_a_lo
 
 
 def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
-    case = ALONE.changed(ops=(JOB, Op(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
+    case = ALONE.changed(ops=(JOB, PlainOp(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
     deaf = around(
         Worker, "on_cancel", lambda cancel, worker, *why: worker._shutdown.is_set() or cancel(worker, *why)
     )
@@ -286,13 +296,13 @@ def test_leader_is_not_blamed_for_entries_that_it_made_before_it_knew_of_a_sessi
 
 
 def test_leader_may_be_only_25_ms_later_after_a_burst_of_commands():
-    offers = (Op(600 * MS, OpKind.OFFER, 1, draw=draw) for draw in range(6))
-    burst = (Op(800 * MS + step * 3 * MS // 10, OpKind.SEND, 1) for step in range(10))
+    offers = (DrawnOp(600 * MS, OpKind.OFFER, 1, draw=draw) for draw in range(6))
+    burst = (SendOp(800 * MS + step * 3 * MS // 10, 1) for step in range(10))
     case = with_jobs(ALONE, invisibility_ms=3).changed(
         chaos_ns=SECOND,
         network=NetworkKnobs(median_ns=MS // 10),
         disk=DiskKnobs(median_ns=MS // 10),
-        ops=(*offers, *burst, Op(804 * MS, OpKind.FETCH, 1, draw=5)),
+        ops=(*offers, *burst, FetchOp(804 * MS, 1, draw=5)),
     )
     assert verdict(case, instead(driver, "DEFER_MS", 70)).oracle == "leases end in time [T5]"
 
@@ -304,13 +314,13 @@ def test_session_that_outlasts_the_restart_of_its_process_is_noticed():
 
 
 def test_session_that_outlasts_the_shutdown_of_its_process_is_noticed():
-    case = ALONE.changed(ops=(Op(SECOND, OpKind.CLOSE, 1),))
+    case = ALONE.changed(ops=(PlainOp(SECOND, OpKind.CLOSE, 1),))
     assert "has shut down" in verdict(case, instead(Client, "close", AsyncMock())).detail
 
 
 @pytest.mark.parametrize("plan", [(), (LATE_CRASH,)])
 def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed(plan):
-    ops = (Op(800 * MS, OpKind.USE, 1, action=action) for action in ("stop-worker", "fetch"))
+    ops = (UseOp(800 * MS, 1, action=action) for action in ("stop-worker", "fetch"))
     case = with_jobs(
         ALONE.changed(ops=tuple(ops), plan=plan).turned_into(BuiltInApp), idle_ms=100, audit=False
     )
@@ -349,7 +359,7 @@ def test_log_time_at_a_wrong_rate_is_noticed(rate, oracle):
 
 
 def test_promotion_of_a_learner_has_the_current_log_time():
-    case = ALONE.changed(spares=1, ops=(Op(SECOND, OpKind.ADD_MEMBER, 2),))
+    case = ALONE.changed(spares=1, ops=(MemberOp(SECOND, OpKind.ADD_MEMBER, 2),))
     assert [run_case(replace(case, seed=seed)).violation for seed in range(3)] == 3 * [None]
 
 
@@ -369,9 +379,7 @@ def test_lost_lock_that_passes_its_check_is_noticed_by_the_same_oracle():
 def test_job_that_starts_after_its_deadline_is_noticed_although_it_takes_no_time(trusts_its_lease):
     """A grant waits in the network. After some of these outages, the worker's deadline has passed,
     but its lease has not ended."""
-    case = with_jobs(
-        ALONE.changed(ops=(Op(1_010 * MS, OpKind.ENQUEUE, 2),)), clients=2, visitors=1, endless_ppm=0
-    )
+    case = with_jobs(ALONE.changed(ops=(EnqueueOp(1_010 * MS, 2),)), clients=2, visitors=1, endless_ppm=0)
     changes = MUTANTS["real-late-job-is-started"].changes
     if trusts_its_lease:
         trusting = property(lambda session: session._renewed_ms + 3 * session.config.ttl_ms)

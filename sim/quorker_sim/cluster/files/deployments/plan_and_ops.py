@@ -37,7 +37,18 @@ from quorker_sim.cluster.cases.deployments.vocabulary import (
     FaultWord,
     Key,
 )
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    CounterOp,
+    FetchOp,
+    IncrementOp,
+    MemberOp,
+    NamedLockOp,
+    OfferOp,
+    Op,
+    OpKind,
+    RuleOp,
+    TaskOp,
+)
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.cluster.files.deployments.chains_and_batches import connected
 from quorker_sim.cluster.files.deployments.cluster_table import FAST_DISK, ROUND_TRIP_MAX_NS, ClusterTable
@@ -174,13 +185,13 @@ def _changes(line: FileLine, cluster: ClusterTable) -> Iterator[Op]:
     if word != "add-member":
         old = values.number("member", 1, len(cluster.members))
         zone = cluster.zones.get(member_id(old))
-        yield Op(at_ns, K.REMOVE, old)
+        yield MemberOp(at_ns, K.REMOVE, old)
     if word != "remove-member":
         if (new := len(cluster.members) + 1) > NODES_MAX:
             values.refuse("kind", f"would add member {new}, and a file may have {NODES_MAX} members")
         cluster.members.append(member_id(new))
         cluster.zones |= {member_id(new): zone} if zone else {}
-        yield Op(at_ns, K.ADD_MEMBER, new)
+        yield MemberOp(at_ns, K.ADD_MEMBER, new)
 
 
 # ---------------------------------------------------------------------- faults
@@ -336,10 +347,10 @@ def _call(line: FileLine, cluster: ClusterTable) -> Op:
     if word == "set-rule":
         if not cluster.case.subject.deployment.app:
             values.refuse("kind", NEEDS_APP)
-        return Op(at_ns, K.SET_RULE, caller, call=rule_in(values).encoded())
+        return RuleOp(at_ns, caller, call=rule_in(values).encoded())
     if word == "read":
         is_local = values.word("consistency", ("local", "linearizable")) == "local"
-        return Op(
+        return CounterOp(
             at_ns, K.READ_LOCAL if is_local else K.READ_LINEAR, caller, counter=values.name("name", "counter")
         )
     wait_ms = (
@@ -356,9 +367,8 @@ def _call(line: FileLine, cluster: ClusterTable) -> Op:
             work_ms = values.ms("work") if "work" in values else next(of_task, 0)
             delay_ms = values.ms("delay")
             priority = values.number("priority", -100, 100)
-            return Op(
+            return TaskOp(
                 at_ns,
-                K.ENQUEUE,
                 caller,
                 work_ms=work_ms,
                 delay_ms=delay_ms,
@@ -369,13 +379,13 @@ def _call(line: FileLine, cluster: ClusterTable) -> Op:
         case "fetch":
             then = values.word("then", ("acknowledge", "requeue", "forget"))
             renew = values.flag("renew")
-            return Op(
-                at_ns, K.FETCH, caller, wait_for_ms=wait_ms, work_ms=values.ms("work"), renew=renew, then=then
+            return FetchOp(
+                at_ns, caller, wait_for_ms=wait_ms, work_ms=values.ms("work"), renew=renew, then=then
             )
         case "lock":
             name = values.name("name", "resource")
-            return Op(at_ns, K.LOCK, caller, wait_for_ms=wait_ms, hold_ms=values.ms("work"), lock_name=name)
+            return NamedLockOp(at_ns, caller, wait_for_ms=wait_ms, hold_ms=values.ms("work"), lock_name=name)
         case "write":
-            return Op(at_ns, K.INCREMENT, caller, patience_ms=wait_ms, counter=values.name("name", "counter"))
+            return IncrementOp(at_ns, caller, patience_ms=wait_ms, counter=values.name("name", "counter"))
         case _:
-            return Op(at_ns, K.OFFER, caller, patience_ms=wait_ms)
+            return OfferOp(at_ns, caller, patience_ms=wait_ms)

@@ -20,6 +20,7 @@ from pathlib import Path
 from rounds import measure_rounds, parser_of, table
 
 from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.profiles import PROFILES, expand
 
@@ -49,7 +50,8 @@ RIVALS = {
 
 
 def three_members(case: Case) -> bool:
-    return case.subject.voters == 3 and not case.subject.spares
+    members = case.of(Members).subject
+    return members.voters == 3 and not members.spares
 
 
 def measure_ours(profile: str, first: int, seeds: int, *, only_three: bool = False) -> Figures:

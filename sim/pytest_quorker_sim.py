@@ -9,13 +9,12 @@ import sys
 from collections.abc import Generator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from quorker_sim import SimulationRun
-    from quorker_sim.simulation.pytest_steering import RacesFailure, Steering
+lazy from quorker_core.errors import InvalidInput
+lazy from quorker_sim.simulation.pytest_steering import STEERING, Failure, Steering, save_failure
 
 SEARCH_OPTIONS = ("--quorker-seeds", "--quorker-first", "--quorker-time", "--quorker-replay")
 STEERING_OPTIONS = (*SEARCH_OPTIONS, "--quorker-shrink-time")
@@ -57,14 +56,12 @@ class Searches:
             self._steer(given[0])
 
     def _steer(self, option: str) -> None:
-        from quorker_core.errors import InvalidInput
-
         try:
-            from quorker_sim.simulation.pytest_steering import STEERING
+            steering = STEERING  # Its first use imports the simulator.
         except ImportError as error:
             raise pytest.UsageError(f'{option} needs pip install "quorker[sim]": {error}') from None
         try:
-            STEERING.set_options(*map(self._config.getoption, STEERING_OPTIONS))
+            steering.set_options(*map(self._config.getoption, STEERING_OPTIONS))
         except InvalidInput as error:
             raise pytest.UsageError(str(error)) from None
         self._config.add_cleanup(STEERING.set_options)
@@ -96,10 +93,8 @@ class Searches:
         if run is not None and is_cause and report.failed and run.search_number and not steering.replay:
             report.quorker_saved = self._save(run, item, call.when)
 
-    def _save(self, run: SimulationRun | RacesFailure, item: pytest.Item, phase: str) -> str:
+    def _save(self, run: Failure, item: pytest.Item, phase: str) -> str:
         """Save a failure, and return the line that says how to replay it."""
-        from quorker_sim.simulation.pytest_steering import save_failure
-
         config = self._config
         given = self._config.getoption("--quorker-failures")
         folder = config.rootpath / FAILURES if given is None else config.invocation_params.dir / given

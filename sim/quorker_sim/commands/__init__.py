@@ -10,6 +10,8 @@ from cyclopts import App as Program
 from cyclopts import Parameter
 
 from quorker_core.errors import ConfigurationError
+lazy from quorker_sim.commands.program import sim_program
+lazy from quorker_sim.search.real_process import OWN_PROCESS
 
 HELP = "Run, replay and search simulated clusters."
 NEEDS_EXTRA = 'the simulator needs an extra: pip install "quorker[sim]"'
@@ -29,15 +31,11 @@ def load_program() -> Program:
             default_command=missing,
             result_action="return_value",
         )
-    from quorker_sim.commands.program import sim_program
-
     return sim_program
 
 
 def take_process() -> None:
     """Tell the simulator that this process was started for one of its commands."""
-    from quorker_sim.search.real_process import OWN_PROCESS
-
     OWN_PROCESS.set()
 
 

@@ -261,7 +261,7 @@ def _size_of(case: Case) -> str:
     faults = len(case.plan) + len(case.traps)
     if faults <= FAULTS_LISTED:
         return describe(case)
-    return f"{counted(faults, 'fault')} and {counted(len(case.subject.ops), 'operation')}"
+    return f"{counted(faults, 'fault')} and {counted(len(case.subject.request_times()), 'operation')}"
 
 
 def _print_further_failures(failures: Sequence[FailedSeed]) -> None:

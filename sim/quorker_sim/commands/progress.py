@@ -4,13 +4,11 @@ import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorker_sim.cases.case import Case
 from quorker_sim.world.units import SECOND
-
-if TYPE_CHECKING:
-    from quorker_sim.verification.guarantees.seed_campaign import FuzzPlan, Totals
+lazy from quorker_sim.verification.guarantees.seed_campaign import FuzzPlan, Totals
 
 QUIET_SECONDS: Final = 2.0  # Shorter work shows nothing.
 REDRAW_SECONDS: Final = 0.25

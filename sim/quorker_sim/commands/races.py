@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from quorker.cli.output import Format, print_result
 from quorker.isolation.not_tested import NotTested
@@ -15,9 +15,7 @@ from quorker_sim.search.processes import interrupts_wait
 from quorker_sim.simulation.saved_races import read_saved
 from quorker_sim.simulation.seed_runs import Budget
 from quorker_sim.world.violation import Violation, hints_of, plain_name
-
-if TYPE_CHECKING:
-    from quorker_sim import Races, RaceSearch
+lazy from quorker_sim import Races, RaceSearch
 
 Show: TypeAlias = Callable[..., None]
 """Takes the JSON document of a result, and then its lines."""

@@ -23,9 +23,11 @@ from quorker.isolation.not_tested import SKIPS_ASSERTIONS
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.wire.recording import Recording, read_recording
-from quorker_sim.cases.case import Case
-from quorker_sim.cases.report import RunReport, breach_words
+from quorker_sim.cases.case import Case, with_reference
+from quorker_sim.cases.report import RunReport, breach_words, is_own_failure
+from quorker_sim.cases.subjects import SimulationOfHosts, UsersSimulation
 from quorker_sim.cases.units import duration_text
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.cluster.files.doubtful_cases import warn_of_twins
 from quorker_sim.cluster.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.commands.failures import failure_lines, print_failure
@@ -44,6 +46,7 @@ from quorker_sim.scenario_files.scenario import Scenario, is_handwritten, load
 from quorker_sim.scenario_files.untested import misses, mistakes_in
 from quorker_sim.search.failures import shrink_and_save
 from quorker_sim.search.processes import JOBS_MAX
+from quorker_sim.search.reductions import has_part, part_of
 from quorker_sim.search.shrink import RESEEDS, RUNS_MAX, ShrinkStep, describe
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
@@ -51,6 +54,10 @@ from quorker_sim.stories.explain import explain as explanation
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.warning import printed_warnings, warn
+lazy from quorker_sim.commands.races import refuse_options, replay_races
+lazy from quorker_sim.simulation.simulation import simulation_at
+lazy from quorker_sim.verification.mutants import catalogue
+lazy from quorker_sim.workloads.profiles import PROFILES, expand
 
 USUAL_PROFILE: Final = "short"
 COLUMNS: Final = ("recording", "member", "inputs", "ends_because", "outcome")
@@ -97,9 +104,7 @@ class WhichRun:
             if self.simulation:
                 require_kind(self.simulation, ArgumentKind.PYTHON)
                 warn_unused("a simulation draws its own cases", profile=self.profile)
-                from quorker_sim.simulation.simulation import simulation_at
-
-                return simulation_at(self.simulation).case(seed).changed(simulation=self.simulation), None
+                return with_reference(simulation_at(self.simulation).case(seed), self.simulation), None
             return _drawing(self.profile or USUAL_PROFILE)(seed), None
         if require_kind(source, ArgumentKind.TOKEN, ArgumentKind.SCENARIO) is ArgumentKind.TOKEN:
             warn_unused("a replay token describes the whole run", seed=seed, profile=self.profile)
@@ -118,7 +123,7 @@ class WhichRun:
 
     def replay(self, source: str | None, case: Case, mutant: str) -> str:
         """Return the command that repeats the run, with a token only if nothing else can."""
-        if case.subject.has_users_code or (source or "").startswith(PREFIX):
+        if isinstance(case.subject, UsersSimulation) or (source or "").startswith(PREFIX):
             return replay_line(case, mutant)
         if source is None:
             return seed_line(case.seed, self.profile or USUAL_PROFILE, mutant)
@@ -132,8 +137,6 @@ class WhichRun:
 
 def _drawing(profile: str) -> Callable[[int], Case]:
     """Return the function that draws the cases of a profile. Raises `InvalidInput`."""
-    from quorker_sim.workloads.profiles import PROFILES, expand
-
     if profile not in PROFILES:
         raise InvalidInput(f"--profile {profile!r} does not exist. Known: {', '.join(PROFILES)}")
     return partial(expand, profile=PROFILES[profile])
@@ -164,20 +167,20 @@ def read_token(token: str, simulation: str) -> Case:
     made the token. A simulation file or an App that the token names is never imported unless
     --simulation is given. Raises `InvalidInput`."""
     case, warning = case_of(token)
-    if case.subject.has_users_code and not simulation:
+    imported = case.subject.imported
+    if isinstance(case.subject, UsersSimulation):
+        if not simulation:
+            raise InvalidInput(f"this token is for the simulation {imported!r}: name it with --simulation")
+        case = with_reference(case.of(UsersSimulation), simulation)
+    elif imported and simulation != imported:
         raise InvalidInput(
-            f"this token is for the simulation {case.subject.simulation!r}: name it with --simulation"
+            f"this token imports the App {imported!r}: if you trust it, add --simulation {shlex.quote(imported)}"
         )
-    app = "" if case.subject.has_users_code else case.subject.imported
-    if app and simulation != app:
-        raise InvalidInput(
-            f"this token imports the App {app!r}: if you trust it, add --simulation {shlex.quote(app)}"
-        )
-    if not case.subject.imported:
+    if not imported:
         warn_unused("this token is not for a simulation of your own", simulation=simulation or None)
     if warning:
         print_note(warning)
-    return case.changed(simulation=simulation) if case.subject.has_users_code else case
+    return case
 
 
 def story_of(case: Case) -> tuple[Story, RunReport]:
@@ -278,11 +281,6 @@ def print_counts(runs: Sequence[Judged]) -> None:
     print_table(("SEED", "OUTCOME", "EVENTS", "COMMITTED", "TIME", "DIGEST"), rows)
 
 
-def is_own_failure(report: RunReport) -> bool:
-    """Return whether quorker's own cluster has failed, and not a user's simulation."""
-    return report.violation is not None and not report.case.subject.has_users_code
-
-
 def print_story(scenario: Scenario, case: Case, remedy: str, *, full: bool = False) -> RunReport:
     """Print the story of one run of a scenario, and return its report."""
     with progress_line(case) as show:
@@ -373,8 +371,6 @@ def replay(
     """
     if source is not None and kind_of(source) is ArgumentKind.RACES:
         given = {"--mutant": bool(mutant), "--trace": trace, "--counts": counts}
-        from quorker_sim.commands.races import refuse_options, replay_races
-
         refuse_options({**given, "an option that chooses a run": which != WhichRun()})
         return replay_races(Path(source), output)
     case, saved = which.read(source, mutant)
@@ -457,16 +453,21 @@ def html(
     return EXIT_REFUSED if report.violation else EXIT_OK
 
 
+def _size_words(case: Case) -> list[str]:
+    faults = counted(len(case.plan) + len(case.traps), "fault")
+    match case.subject:
+        case Members(voters=voters, spares=spares, clients=clients):
+            members = f"{voters} members" + (f" and {spares} spares" if spares else "")
+            return [members, f"{clients} clients" if clients else "bare Raft", faults]
+        case SimulationOfHosts(hosts=hosts):
+            return [counted(hosts, "host"), faults]
+        case _:
+            return [describe(case)]
+
+
 def _subtitle(report: RunReport, command: str) -> str:
-    case = report.case
-    cluster = [
-        f"{case.subject.voters} members"
-        + (f" and {case.subject.spares} spares" if case.subject.spares else ""),
-        f"{case.subject.clients} clients" if case.subject.clients else "bare Raft",
-        counted(len(case.plan) + len(case.traps), "fault"),
-    ]
     parts = [
-        *(cluster if case.subject.has_cluster else [describe(case)]),
+        *_size_words(report.case),
         duration_text(report.true_ns // 1_000_000 * 1_000_000),
         breach_words(report),
         command,
@@ -526,7 +527,7 @@ def _print_found(found: CaseFailure, to: Path, output: Format, *, is_saved: bool
     document = {
         "oracle": violation.oracle if violation else "",
         "faults": len(case.plan) + len(case.traps),
-        "operations": len(case.subject.ops) + len(case.subject.moves),
+        "operations": sum(len(part_of(case, name)) for name in ("ops", "moves") if has_part(case, name)),
         "members": len(case.nodes),
         "runs": found.runs,
         "interrupted": found.is_interrupted,
@@ -535,7 +536,7 @@ def _print_found(found: CaseFailure, to: Path, output: Format, *, is_saved: bool
     }
     after = "interrupted after" if found.is_interrupted else "after"
     size = f"{after} {found.runs} runs: {len(case.nodes)} members, {describe(case)}"
-    if output != "table" or case.subject.has_users_code:
+    if output != "table" or not is_own_failure(found.report):
         print_result(output, document, size, f"breaks {violation}", f"  {replay_line(case, mutant)}")
         return
     print(size, end="\n\n")
@@ -593,8 +594,6 @@ def with_bug(name: str) -> AbstractContextManager[None]:
     """Return a context in which this mutant is planted, or none for "". Raises `InvalidInput`."""
     if not name:
         return nullcontext()
-    from quorker_sim.verification.mutants import catalogue
-
     return catalogue.with_bug(name)
 
 

@@ -12,6 +12,7 @@ from typing import Annotated
 from quorker.cli.values import option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cluster.files.doubtful_cases import warn_of_twins
 from quorker_sim.commands.failures import print_failure
@@ -43,6 +44,8 @@ from quorker_sim.scenario_files.untested import untested
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import printed_warnings
+lazy from quorker_sim.commands.mutants import lost_bug, run_with_mutant
+lazy from quorker_sim.verification.mutants.catalogue import mutant_named
 
 
 @printed_warnings()
@@ -82,14 +85,10 @@ def run(
     warn_unused("it needs --processes", report=report, seconds=seconds)
     scenario = load(file)
     if scenario.expect.mutant:
-        from quorker_sim.verification.mutants.catalogue import mutant_named  # Most files need no mutant.
-
         mutant_named(scenario.expect.mutant, f"{file}.expect.mutant")
     cases = scenario.cases() if seed is None else [replace(scenario.case, seed=checked_seed(seed, "--seed"))]
     warn_of_twins(scenario.case)
     if mutant:
-        from quorker_sim.commands.mutants import run_with_mutant
-
         return run_with_mutant(mutant, scenario, cases, trace=trace, output=output)
     reports = [run_traced(case, trace=trace, output=output) for case in cases]
     runs = [Judged(report, judge(scenario, report)) for report in reports]
@@ -99,8 +98,6 @@ def run(
     lost = ""
     checks_bug = scenario.expect.mutant and seed is None and exit_code_of(runs) == EXIT_OK
     if checks_bug:
-        from quorker_sim.commands.mutants import lost_bug
-
         lost = lost_bug(scenario)
     if lost:
         missing.append(
@@ -155,7 +152,7 @@ def _print_runs(scenario: Scenario, runs: Sequence[Judged], missing: Sequence[st
             print(
                 f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected."
             )
-    if case.subject.has_users_code:
+    if isinstance(case.subject, UsersSimulation):
         print_problems(runs, scenario.source)
     elif told.wrong:
         if scenario.expect.outcome is ExpectedOutcome.VIOLATION:

@@ -16,6 +16,7 @@ from quorker.values.printable import printable
 from quorker.values.remote_errors import formattable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.commands.failures import failure_lines
 from quorker_sim.commands.races import Show, refuse_options, search_races
 from quorker_sim.commands.replay import (
@@ -117,7 +118,7 @@ def run_tests(
             given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
             refuse_options({name: value is not None for name, value in given.items()})
         else:
-            usual = SEEDS if tested.case(first).subject.has_production_code else CHEAP_SEEDS
+            usual = SEEDS if isinstance(tested.case(first).subject, OnStack) else CHEAP_SEEDS
             wanted = seed_range(first, seeds, seconds, usual)
             shrinking = _Shrinking(to or SHRUNK_FILE, runs, shrink_time)
             budget = Budget(wanted, seconds, jobs, is_of_command=True, remote=remote)

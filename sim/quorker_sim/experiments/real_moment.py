@@ -1,4 +1,4 @@
-"""Stops a run of the real stack at one instant, and copies the state of its members.
+"""Stops a run on the stack engine at one instant, and copies the state of its members.
 
 A task that waited for the instant would change the order in which trio runs the other tasks, and so
 the run. The state is therefore taken when the clock is about to jump past the instant. It is
@@ -10,11 +10,11 @@ from unittest.mock import patch
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
 from quorker_sim.deployment.run import DeploymentRun
-from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.stack_engine.disk_contents import read_disk
 from quorker_sim.stack_engine.phases import PhasedRun
+from quorker_sim.world.crash_states import Image
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND
 

@@ -19,10 +19,12 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.experiments.experiment import Run, has_used_its_story, recorded_run, run, scenario_of
+from quorker_sim.scenario_files.formats import format_of
 from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.scenario import Scenario, judge
-from quorker_sim.scenario_files.simulation_files import import_file, moved
+from quorker_sim.scenario_files.simulation_files import import_file
 from quorker_sim.scenario_files.untested import untested
 from quorker_sim.search.processes import JOBS_MAX, Died, Pool
 from quorker_sim.search.remote import Work, remote_of
@@ -242,10 +244,11 @@ def _warn_of(finished: list[_Finished]) -> None:
 def _for_workers(task: _Task) -> _Task:
     """Name a user's simulation by its path in the current folder, of which workers get a copy. The
     import lets the search refuse a file that is not sent."""
-    if not (case := task.scenario.case).subject.simulation:
+    case = task.scenario.case
+    if not isinstance(case.subject, UsersSimulation):
         return task
     import_file(case.subject.simulation)
-    case = case.changed(simulation=moved(case.subject.simulation, Path(), Path()))
+    case = format_of(case).moved(case, Path(), Path())
     return task._replace(scenario=replace(task.scenario, case=case))
 
 

@@ -9,9 +9,6 @@ from typing import Any, Final, TypeAlias
 from quorker_core.errors import InvalidInput
 from quorker_core.optional import installed_by
 from quorker_core.timing import TIMINGS, election_range_ms
-from quorker_sim.cluster.cases.subjects import OnStack
-from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.cluster.files.limits import check_keys
 
 with installed_by("quorker[notebooks]"):
     from quorker_sim.cases.case import Case, by_time
@@ -22,7 +19,10 @@ with installed_by("quorker[notebooks]"):
     from quorker_sim.cluster.cases.deployments.faults import OF_DATA, kind_of, planned_ns, usual_side
     from quorker_sim.cluster.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
     from quorker_sim.cluster.cases.deployments.vocabulary import WORDS
+    from quorker_sim.cluster.cases.subjects import Deployment, OnCore, OnStack, WithClients
+    from quorker_sim.cluster.cases.variants import with_jobs
     from quorker_sim.experiments.experiment import Run, recorded_run
+    from quorker_sim.scenario_files.formats import check_case
     from quorker_sim.scenario_files.heading import Found
     from quorker_sim.scenario_files.scenario import Scenario, is_saved_failure
     from quorker_sim.scenario_files.untested import misses
@@ -70,20 +70,20 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
         **start: Other first values of the controls, by the names `seed`, `election_ms`,
             `heartbeat_ms`, `fault`, `target`, `at_ms`, `for_ms` and `lease_ms`.
     """
-    keys = CaseKeys.of(original.case)
-    controls = _controls(keys)
+    case = original.case
+    controls = _controls(case)
     verdict = _widgets.HTML()
     picture = _widgets.Image()
 
     def repeat(_change: object) -> None:
-        if controls["target"].value == Target.HOLDER and not _strikes_workers(keys, controls["fault"].value):
+        if controls["target"].value == Target.HOLDER and not _strikes_workers(case, controls["fault"].value):
             controls["target"].value = Target.LEADER.value  # This change repeats the run.
             return
-        changed = _changed(keys, {name: control.value for name, control in controls.items()})
+        changed = _changed(case, {name: control.value for name, control in controls.items()})
         doubts: list[str] = []
         try:
-            check_keys(changed, "scenario")
-            with recorded_run(_own_scenario(original, changed.case)) as result:
+            check_case(changed, "scenario")
+            with recorded_run(_own_scenario(original, changed)) as result:
                 doubts = _doubts_of(result)
                 show(result, doubts)
         except InvalidInput as error:
@@ -127,59 +127,67 @@ def _verdict_html(words: str, doubts: list[str]) -> str:
     return "<br>".join([html.escape(words, quote=False), *lines])
 
 
-def _strikes_workers(keys: CaseKeys, fault: str) -> bool:
-    return WORDS_OF_DEPLOYMENTS[fault].of_workers if keys.deployment else fault in OF_CLIENTS
+def _strikes_workers(case: Case, fault: str) -> bool:
+    return (
+        WORDS_OF_DEPLOYMENTS[fault].of_workers
+        if isinstance(case.subject, Deployment)
+        else fault in OF_CLIENTS
+    )
 
 
-def _has_workers(keys: CaseKeys) -> bool:
-    callers = 1 if keys.deployment else 0  # The last client of a deployment only makes calls.
-    return keys.jobs is not None and keys.jobs.clients > callers
-
-
-def _controls(keys: CaseKeys) -> dict[str, Widget]:
-    if not keys.plan:
+def _controls(case: Case) -> dict[str, Widget]:
+    if not case.plan:
         raise InvalidInput("this run has no fault to change: add a [[plan]] table to its scenario")
-    fault = keys.plan[0]
-    end_ms = keys.chaos_ns // MS
+    subject = case.subject
+    fault = case.plan[0]
+    end_ms = case.chaos_ns // MS
     name = fault.kind.value
-    faults = FAULTS + (OF_WORKERS if keys.jobs else ())
+    workers = subject.clients if isinstance(subject, WithClients) else 0
+    faults = FAULTS + (OF_WORKERS if workers else ())
     target = fault.target.value
     for_ms = fault.for_ns // MS
-    if keys.deployment:
+    if isinstance(subject, Deployment):
         name = WORDS[fault.kind]
+        workers -= 1  # Its last client only makes calls.
         faults = tuple(
             name
             for name in _PLAIN_WORDS
-            if keys.voters >= 3 or WORDS_OF_DEPLOYMENTS[name].kind not in OF_DATA
+            if subject.voters >= 3 or WORDS_OF_DEPLOYMENTS[name].kind not in OF_DATA
         )
         end_ms = max(end_ms, SLIDER_MS)
         for_ms = SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
         target = ", ".join(fault.group) or target
-    targets = ("leader", "follower", "holder") if _has_workers(keys) else ("leader", "follower")
+    targets = ("leader", "follower", "holder") if workers else ("leader", "follower")
     controls = {
-        "seed": _slider("Seed", keys.seed, 0, 100),
-        **_timeouts(keys),
+        "seed": _slider("Seed", case.seed, 0, 100),
+        **_timeouts(case),
         "fault": _menu("Fault", name, faults),
         "target": _menu("Fault strikes", target, targets),
         "at_ms": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
         "for_ms": _slider("Fault lasts, ms", for_ms, 1, end_ms),
     }
-    if keys.jobs is not None and _has_workers(keys):
-        shortest_ms = TIMINGS["fast"].session_ttl_ms if keys.real and keys.timing else 1_000
-        controls["lease_ms"] = _slider("Lease, ms", keys.jobs.ttl_ms, shortest_ms, LEASE_MAX_MS)
+    if workers:
+        served = case.of(WithClients).subject
+        shortest_ms = (
+            TIMINGS["fast"].session_ttl_ms if isinstance(served, OnStack) and served.timing else 1_000
+        )
+        controls["lease_ms"] = _slider("Lease, ms", served.jobs.ttl_ms, shortest_ms, LEASE_MAX_MS)
     return controls
 
 
-def _timeouts(keys: CaseKeys) -> dict[str, Widget]:
-    """Return the controls of the fields of `keys.raft` that this case can change."""
+def _timeouts(case: Case) -> dict[str, Widget]:
+    """Return the controls of those timeouts of Raft that this case can change."""
     label = "Election timeout, ms"
-    if keys.real and keys.timing:
-        real = OnStack.like(keys)
-        return {"election_ms": _slider(label, real.election_timeout_ms, *election_range_ms(real.profile))}
-    return {
-        "election_ms": _slider(label, keys.raft.election_ms, 20, 400),
-        "heartbeat_ms": _slider("Heartbeat, ms", keys.raft.heartbeat_ms, 5, 100),
-    }
+    match case.subject:
+        case OnStack() as real if real.timing:
+            return {"election_ms": _slider(label, real.election_timeout_ms, *election_range_ms(real.profile))}
+        case OnCore(raft=raft):
+            return {
+                "election_ms": _slider(label, raft.election_ms, 20, 400),
+                "heartbeat_ms": _slider("Heartbeat, ms", raft.heartbeat_ms, 5, 100),
+            }
+        case _:
+            return {}
 
 
 def _slider(label: str, value: int, low: int, high: int) -> Widget:
@@ -206,12 +214,12 @@ def _set(controls: dict[str, Widget], name: str, value: int | str) -> None:
     control.value = value
 
 
-def _changed_line(keys: CaseKeys, values: FieldValues) -> Fault:
+def _changed_line(case: Case[Deployment], values: FieldValues) -> Fault:
     """Return the first fault of a deployment. Its own targets stay, if the new fault suits them."""
-    first = keys.plan[0]
+    first = case.plan[0]
     word = values["fault"]
     is_named = values["target"] not in tuple(Target)
-    suits = _strikes_workers(keys, word) or all(name.is_member for name in first.group)
+    suits = _strikes_workers(case, word) or all(name.is_member for name in first.group)
     group = first.group[: 1 if WORDS_OF_DEPLOYMENTS[word].of_each else None] if is_named and suits else ()
     if group:
         target = Target.ANY
@@ -220,7 +228,7 @@ def _changed_line(keys: CaseKeys, values: FieldValues) -> Fault:
     else:
         target = Target(values["target"])
     if word != WORDS[first.kind]:
-        first = replace(first, amount=0, app="", others=usual_side(word, keys.case.process_names))
+        first = replace(first, amount=0, app="", others=usual_side(word, case.subject.process_names))
     is_endless = first.for_ns >= FOREVER_NS and values["for_ms"] == SLIDER_MS
     for_ns = first.for_ns if is_endless else values["for_ms"] * MS
     return replace(
@@ -233,30 +241,38 @@ def _changed_line(keys: CaseKeys, values: FieldValues) -> Fault:
     )
 
 
-def _changed(keys: CaseKeys, values: FieldValues) -> CaseKeys:
-    heartbeat_ms = values.get("heartbeat_ms", keys.raft.heartbeat_ms)
-    raft = replace(keys.raft, election_ms=values["election_ms"], heartbeat_ms=heartbeat_ms)
-    if keys.deployment:
-        keys = replace(keys, plan=(_changed_line(keys, values), *keys.plan[1:]))
+def _changed(case: Case, values: FieldValues) -> Case:
+    case = replace(_with_timeouts(case, values), seed=values["seed"])
+    if isinstance(case.subject, Deployment):
+        deployed = case.of(Deployment)
+        deployed = replace(deployed, plan=by_time((_changed_line(deployed, values), *case.plan[1:])))
         if "lease_ms" in values:
-            keys = keys.with_jobs(ttl_ms=values["lease_ms"])
-        return replace(
-            keys,
-            seed=values["seed"],
-            raft=raft,
-            plan=by_time(keys.plan),
-            chaos_ns=max(1, planned_ns(keys.case)),
-        )
+            deployed = with_jobs(deployed, ttl_ms=values["lease_ms"])
+        return replace(deployed, chaos_ns=max(1, planned_ns(deployed)))
     kind = FaultKind(values["fault"])
     target = Target(values["target"])
     if kind is FaultKind.POWER_CUT or (kind in OF_CLIENTS and target is not Target.HOLDER):
         target = Target.ANY
-    first, *others = keys.plan
+    first, *others = case.plan
     first = replace(first, kind=kind, target=target, at_ns=values["at_ms"] * MS, for_ns=values["for_ms"] * MS)
     first = first if kind in OF_CLIENTS and target is Target.ANY else replace(first, client=0)
-    if keys.jobs is not None and "lease_ms" in values:
+    if "lease_ms" in values:
         # The recovery may have to wait for the longer lease, and its renewal.
-        longer_ns = max(0, values["lease_ms"] - keys.jobs.ttl_ms) * MS
-        keys = replace(keys, calm_ns=min(HOUR_NS, keys.calm_ns + 2 * longer_ns))
-        keys = keys.with_jobs(ttl_ms=values["lease_ms"])
-    return replace(keys, seed=values["seed"], raft=raft, plan=(first, *others))
+        served = case.of(WithClients)
+        longer_ns = max(0, values["lease_ms"] - served.subject.jobs.ttl_ms) * MS
+        case = with_jobs(served, ttl_ms=values["lease_ms"])
+        case = replace(case, calm_ns=min(HOUR_NS, case.calm_ns + 2 * longer_ns))
+    return replace(case, plan=(first, *others))
+
+
+def _with_timeouts(case: Case, values: FieldValues) -> Case:
+    match case.subject:
+        case OnStack() as real if real.timing:
+            return case.with_subject(replace(real, election_ms=values["election_ms"]))
+        case OnCore() as members:
+            raft = replace(
+                members.raft, election_ms=values["election_ms"], heartbeat_ms=values["heartbeat_ms"]
+            )
+            return case.with_subject(replace(members, raft=raft))
+        case _:
+            return case

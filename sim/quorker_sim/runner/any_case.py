@@ -3,6 +3,8 @@
 That code is imported late, so that a run loads only what it uses. The playground has no trio.
 """
 
+__lazy_modules__ = ["quorker_sim.workloads.bare_raft.run", "quorker_sim.workloads.jobs_on_core.run"]
+
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -18,37 +20,42 @@ from quorker_sim.cluster.cases.subjects import (
     Deployment,
     JobsOnCore,
     JobsOnStack,
+    OnCore,
     StoreAlone,
 )
+from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.core_engine.report import report_of
 from quorker_sim.harness.by_reference import report_of_simulation
 from quorker_sim.runner.watchdog import Watchdog, guarded_report
 from quorker_sim.stack_engine.report import report_of_real
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
+from quorker_sim.workloads.bare_raft.run import Cluster
+from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 
+# The playground runs without trio, and on a Python without lazy imports.
 if TYPE_CHECKING:
-    from quorker_sim.core_engine.phases import AnyPhases
     from quorker_sim.stack_engine.phases import PhasedRun
 
 
-def build(case: Case, trace: Trace) -> AnyPhases:
-    """Return the cluster of a case on the core engine, without starting it."""
+def on_core(case: Case) -> Case[OnCore]:
+    """Return a case whose cluster can be stopped and inspected. Raises `InvalidInput`."""
     match case.subject:
-        case BareRaft():
-            from quorker_sim.workloads.bare_raft.run import Cluster
-
-            return Cluster(case.of(BareRaft), trace)
-        case JobsOnCore():
-            from quorker_sim.workloads.jobs_on_core.run import JobsCluster
-
-            return JobsCluster(case.of(JobsOnCore), trace)
+        case BareRaft() | JobsOnCore():
+            return case.of(OnCore)
         case UsersSimulation(simulation=name):
             raise InvalidInput(f"{name} cannot be stopped and inspected: use its story or timeline")
         case _:
             raise InvalidInput(
                 "a run with [store] has no cluster to stop and inspect: use `quorker sim explain`"
             )
+
+
+def build(case: Case, trace: Trace) -> AnyPhases:
+    """Return the cluster of a case on the core engine, without starting it."""
+    if isinstance(on_core(case).subject, BareRaft):
+        return Cluster(case.of(BareRaft), trace)
+    return JobsCluster(case.of(JobsOnCore), trace)
 
 
 def build_stack(case: Case, trace: Trace) -> PhasedRun | None:
@@ -92,7 +99,7 @@ def run_case(
     trace.story = story
     with self_checks.switched(on=True):
         if isinstance(case.subject, UsersSimulation):
-            return report_of_simulation(case, trace)
+            return report_of_simulation(case.of(UsersSimulation), trace)
         return guarded_report(partial(_report, case, trace, build, on_progress), case, trace)
 
 
@@ -106,7 +113,7 @@ def _report(
     if on_progress is not None:
         trace.on_checkpoint = lambda: on_progress(watchdog.clock())
     if real := build_stack(case, trace):
-        watchdog.clock = real.site.run_ns
+        watchdog.clock = real.world.run_ns
         return report_of_real(real)
     if isinstance(case.subject, StoreAlone):
         from quorker_sim.workloads.store_alone.report import report_of_store

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Self
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.report import RunReport, is_own_failure
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.heading import Expect, ExpectedOutcome
 from quorker_sim.scenario_files.scenario import Scenario, save
@@ -67,7 +67,7 @@ def failure_to_shrink(report: RunReport, saved: Scenario | None, mutant: str, pr
         )
     if saved is not None:
         return CaseFailure(report, mutant, saved.found.profile, saved.expect)
-    if mutant or report.case.subject.has_users_code:
+    if mutant or not is_own_failure(report):
         return CaseFailure(report, mutant, profile)
     return CaseFailure(
         report, mutant, profile, Expect(ExpectedOutcome.VIOLATION, plain_name(report.violation.oracle))

@@ -1,14 +1,12 @@
 """Finds the `Simulation` and the `Races` that the argument of `quorker sim test` names."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
 from quorker_sim.scenario_files.simulation_files import DEFAULT_NAME, import_file, split
 from quorker_sim.simulation.simulation import Simulation, simulation_at
-
-if TYPE_CHECKING:
-    from quorker_sim.races.races import Races
+lazy from quorker_sim.races.races import Races
 
 RACES_NAME: Final = "races"
 

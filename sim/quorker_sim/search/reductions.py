@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, cast
 from quorker_sim.cases.case import OF_WORLD, Case, with_custom
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
-from quorker_sim.cases.fault_words import network_troubles
+from quorker_sim.cases.fault_words import network_flaws
 from quorker_sim.cases.faults import Fault, FaultKind, Step, Target, Trap
 from quorker_sim.cases.subjects import SimulationOfHosts, UsersSimulation
 from quorker_sim.world.units import MS
@@ -164,7 +164,7 @@ def line_about(case: Case, operations: int) -> str:
     words = [*map(_description, (*case.plan, *case.traps))]
     steps = list[str]()
     if isinstance(case.subject, UsersSimulation):
-        words += network_troubles(case.network)
+        words += network_flaws(case.network)
         counts = Counter(step.name for step in case.subject.custom)
         steps = [f"{count} of {name}" for name, count in counts.items()]
     if operations or not steps:

@@ -20,11 +20,8 @@ _IS_WATCHING: Final = ContextVar("is_watching", default=False)
 
 @contextmanager
 def watching_runs() -> Generator[None]:
-    before = _IS_WATCHING.set(True)
-    try:
+    with _IS_WATCHING.set(True):
         yield
-    finally:
-        _IS_WATCHING.reset(before)
 
 
 @contextmanager

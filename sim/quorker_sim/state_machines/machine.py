@@ -1,4 +1,4 @@
-"""Runs a user's workloads, oracles and faults against a state machine on the fast simulator."""
+"""Runs a user's workloads, oracles and faults against a state machine on the core engine."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping

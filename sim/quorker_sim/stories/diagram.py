@@ -124,7 +124,7 @@ def _earlier_steps(story: Story) -> dict[int, list[int]]:
 
 
 def _is_of_simulator(story: Story, lane: str) -> bool:
-    """Return whether a lane is a probe, or the real stack's operator with nothing to do."""
+    """Return whether a lane is a probe, or the stack engine's operator with nothing to do."""
     is_operator = bool(story.facts.homes) and ProcessId(lane).is_client and lane not in story.facts.homes
     return bool(PROBE.fullmatch(lane)) or (
         is_operator and sum(each.lane == lane for each in story.events) == 1

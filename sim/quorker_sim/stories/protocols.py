@@ -22,7 +22,7 @@ def telling_steps(
     *,
     keys: Container[int],
     direct: Container[int],
-    troubles: Container[int],
+    disruptions: Container[int],
 ) -> list[int]:
     """Return the numbers of the last step and of others, at most `limit` in all. Each group below
     gets up to its share of the lines, for its latest steps."""
@@ -39,13 +39,13 @@ def telling_steps(
     for group, share in (
         (having(lambda event: event.number in keys), 1 / 4),
         (having(lambda event: event.number in direct, of_hosts), 1 / 10),
-        (having(lambda event: event.number in troubles), 1 / 3),
+        (having(lambda event: event.number in disruptions), 1 / 3),
         (having(lambda event: event.number in held or sending_of(event) in held), 1 / 8),
         (calls, 1 / 5),
         ([*_around_crashes(steps, writing)], 1 / 5),
         (having(lambda event: event.kind is K.DELIVER, writing), 1 / 3),
         (news, 1),
-        (having(lambda event: event.number in troubles or "call" in event.details), 1),
+        (having(lambda event: event.number in disruptions or "call" in event.details), 1),
         (writing, 1),
         (having(lambda event: event.kind is K.OPERATION), 1),
         ([*_first_arrivals(of_hosts)], 1),

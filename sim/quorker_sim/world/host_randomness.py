@@ -12,13 +12,11 @@ import random
 from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorker.isolation.imported_names import ImportedNames
 from quorker.isolation.replacements import Replacements, replace
 from quorker_sim.world.randomness import key
-
-T = TypeVar("T")
 
 
 class HostRandomness:
@@ -29,12 +27,9 @@ class HostRandomness:
         self.entropy = random.Random(key(seed, "entropy of hosts"))  # `random.seed` must not repeat uuids.
         self.has_drawn = False
 
-    def in_host(self, act: Callable[[], T]) -> T:
-        token = _running.set(self)
-        try:
+    def in_host[T](self, act: Callable[[], T]) -> T:
+        with _running.set(self):
             return act()
-        finally:
-            _running.reset(token)
 
 
 _running: Final = ContextVar[HostRandomness | None]("the randomness of the running host", default=None)

@@ -7,14 +7,12 @@ arithmetic is used, so a seed means the same on every Python and platform.
 from collections.abc import MutableSequence, Sequence
 from hashlib import blake2b
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 
 MILLION: Final = 1_000_000
 WORD: Final = (1 << 64) - 1
-
-T = TypeVar("T")
 
 
 def key(seed: int, *purpose: int | str) -> int:
@@ -59,7 +57,7 @@ class Stream:
             per_million *= MILLION
         return self._bits(32) * MILLION >> 32 < per_million
 
-    def choice(self, options: Sequence[T]) -> T:
+    def choice[T](self, options: Sequence[T]) -> T:
         return options[self.below(len(options))]
 
     def log_uniform(self, low: int, high: int) -> int:
@@ -69,12 +67,12 @@ class Stream:
         floor = low << self.below(doublings)
         return min(high, floor + self._bits(64) % floor)
 
-    def shuffle(self, items: MutableSequence[T]) -> None:
+    def shuffle[T](self, items: MutableSequence[T]) -> None:
         for last in range(len(items) - 1, 0, -1):
             other = self.below(last + 1)
             items[last], items[other] = items[other], items[last]
 
-    def sample(self, items: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, items: Sequence[T], count: int) -> list[T]:
         """Return `count` different items, in random order."""
         pool = list(items)
         self.shuffle(pool)

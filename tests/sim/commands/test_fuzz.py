@@ -1,7 +1,5 @@
 """`quorker sim fuzz`: output, files and exit codes."""
 
-from __future__ import annotations
-
 import errno
 import json
 import re

@@ -1,7 +1,5 @@
 """`quorker sim mutants`: output and exit codes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The `sim` commands find a user's simulation by its file, from any directory."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`quorker sim explain` and `quorker sim html`."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

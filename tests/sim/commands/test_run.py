@@ -1,7 +1,5 @@
 """`quorker sim run`, `replay` and `ls`."""
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import json

@@ -1,7 +1,5 @@
 """`--mutant` plants a bug in a run, and the printed replay command repeats it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

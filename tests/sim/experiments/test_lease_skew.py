@@ -1,7 +1,5 @@
 """Two holders never overlap with log time, and stay within the formula with submitter time."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.store import JobStore

@@ -3,8 +3,6 @@
 Hypothesis profiles set the number of examples: `make hypothesis` runs thousands.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import fields
 from typing import Any, Final
@@ -20,6 +18,7 @@ from quorker_sim.cases.devices import ClockKnobs, DiskKnobs
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cluster.cases.numbered_ops import parts_of
 from quorker_sim.cluster.cases.operations import OpKind
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.cluster.generators.faults import kinds_of_faults
@@ -28,6 +27,7 @@ from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.generators.strategies import bounds_of, faults
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.formats import check_case
+from quorker_sim.search.reductions import has_part, part_of
 from quorker_sim.workloads.profiles import PROFILES, expand
 from tests.support.case_strategies import (
     CHANGES,
@@ -184,25 +184,25 @@ def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[
             for value in {*choices}:
                 assert is_generated(cls, name, value), f"{cls.__name__}.{name} is never {value}"
     for name in FLAGS:
-        assert len({str(case.value_of(name)) for case in examples}) > 1, name
+        assert len({str(part_of(case, name)) for case in examples if has_part(case, name)}) > 1, name
 
 
 @pytest.mark.slow
 def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     kinds = kinds_of_faults(jobs=True, files=True, spares=0)
-    assert {*kinds} == {*kinds_on(On.FAST)}, "even those that no seed draws"
+    assert {*kinds} == {*kinds_on(On.CORE)}, "even those that no seed draws"
     for kind in kinds:
         assert {fault.kind for fault in drawn(faults((kind,), 3, 500), 3)} == {kind}
     for case in expanded:
-        jobs, files = case.subject.jobs is not None, case.disk.files
+        jobs, files = case.subject.clients > 0, case.disk.files
         allowed = kinds_of_faults(
-            jobs=jobs, files=files, spares=case.subject.spares, steady=bool(case.value_of("steady"))
+            jobs=jobs, files=files, spares=case.subject.spares, steady=CaseKeys.of(case).steady
         )
         assert {fault.kind for fault in case.plan} <= {
             *allowed,
             *(
                 (*AROUND_CLIENTS, "diverge", "line-drop", "connection-drop")
-                if case.subject.has_production_code
+                if isinstance(case.subject, OnStack)
                 else ()
             ),
         }
@@ -239,7 +239,7 @@ def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None
 @pytest.mark.slow
 def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded: list[Case]) -> None:
     for case in expanded:
-        if case.value_of("disk_trial"):  # These runs plan their own amounts, and no strategy draws them.
+        if CaseKeys.of(case).disk_trial:  # These runs plan their own amounts, and no strategy draws them.
             continue
         for fault in case.plan:
             low, high = bounds_of(fault.kind)

@@ -22,6 +22,7 @@ from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 from tests.sim.simulation.targets import TARGETS
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 
@@ -49,7 +50,7 @@ def ms_of(run, kind):
 def test_planned_times_count_from_the_end_of_the_setup(name):
     simulation = Simulation(TARGETS[name][0], calling(name, 2_000), faults=[], duration=1)
     pause = Fault(300 * MS, FaultKind.PAUSE, 200 * MS, node=3)
-    run = simulation.run(simulation.case(0).changed(plan=(pause,), custom=(CustomStep(100 * MS, "Calls"),)))
+    run = simulation.run(changed(simulation.case(0), plan=(pause,), custom=(CustomStep(100 * MS, "Calls"),)))
     assert run.check().report.setup_ns >= 2 * SECOND
     assert [call.called_ns - run.report.setup_ns for call in run.history] == [100 * MS]
     assert (ms_of(run, "pause"), ms_of(run, "resume")) == ([300], [500])
@@ -108,7 +109,7 @@ def test_bad_network_and_traps_wait_for_the_end_of_the_setup(name):
 
     simulation = Simulation(TARGETS[name][0], Loads, faults=[], duration=2)
     network, trap = NetworkKnobs(median_ns=600 * MS, latency="constant"), Trap(Point.BEFORE_SEND, 1, MS)
-    case = simulation.case(0).changed(network=network, traps=(trap,), custom=(CustomStep(0, "Loads"),))
+    case = changed(simulation.case(0), network=network, traps=(trap,), custom=(CustomStep(0, "Loads"),))
     run = simulation.run(case).check()
     (trapped,) = (event.at_ns for event in run.story.events if event.details.get("fault") == "trap")
     assert run.report.setup_ns <= min(SECOND, trapped)
@@ -286,7 +287,7 @@ def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug(tmp_pat
     (saved := tmp_path / "saved.toml").write_text(SAVED_BY_0_5_0)
     with pytest.raises(Violation, match="ExactlyOnce"):
         simulation.check_regression(saved)
-    warm = simulation.run(case.changed(cold_start=False))
+    warm = simulation.run(changed(case, cold_start=False))
     assert warm.violation is None
     assert warm.report.digest != simulation.run(case).report.digest
 

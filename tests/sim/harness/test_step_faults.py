@@ -9,6 +9,7 @@ from hypothesis import Phase, find, settings
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, NotTested, Simulation, Workload
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.units import SECOND
 from tests.sim.programs.running import idle
@@ -198,6 +199,6 @@ def test_members_refuse_what_only_hosts_have(keys):
 
 
 def test_fault_beside_an_app_must_name_its_host():
-    case = parse(table(HOLD)).case.turned_into(SimulationOnStack)
+    case = turned_into(parse(table(HOLD)).case, SimulationOnStack)
     with pytest.raises(InvalidInput, match="members have no steps"):
         Simulation(with_functions({"web": idle}, app=app), Asks).run(case)

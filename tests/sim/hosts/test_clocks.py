@@ -10,17 +10,17 @@ from quorker_sim import Host, Hosts, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
-from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.subjects import SimulationOnCore
+from quorker_sim.cases.subjects import SimulationOfHosts
 from quorker_sim.hosts import hosts as on_hosts
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS
 from tests.sim.simulation.targets import KeyValue
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 K = FaultKind
-CASE = Case(SimulationOnCore(voters=2, jobs=JobsKnobs(clients=1, colocated=0)), chaos_ns=500 * MS)
+CASE = Case(SimulationOfHosts(hosts=2), chaos_ns=500 * MS)
 
 
 class Clocked(Host):
@@ -121,7 +121,7 @@ def test_drawn_jumps_end_before_the_check():
 @pytest.mark.parametrize(("resets", "error_ms"), [(True, 7), (False, -4_993)])
 def test_planned_jump_ends_only_if_the_case_says_so(resets, error_ms):
     jump = Fault(MS, K.WALL_JUMP, 0, node=2, amount=-5_000)
-    case = CASE.changed(plan=(jump,), clocks=(ClockKnobs(), ClockKnobs(0, 7)), resets_clocks=resets)
+    case = changed(CASE, plan=(jump,), clocks=(ClockKnobs(), ClockKnobs(0, 7)), resets_clocks=resets)
     assert in_check(case)[0] == {1: 0, 2: error_ms}
 
 
@@ -129,17 +129,17 @@ def test_injected_jump_stays():
     def skip(cluster):
         yield cluster.inject("wall-jump", 1, amount="60s")
 
-    assert in_check(CASE.changed(resets_clocks=True), skip)[0] == {1: 60_000, 2: 0}
+    assert in_check(changed(CASE, resets_clocks=True), skip)[0] == {1: 60_000, 2: 0}
 
 
 @pytest.mark.parametrize(("restarts", "booted_ms"), [(True, 30), (False, 230)])
 def test_monotonic_clock_begins_anew_after_a_power_cut_if_the_case_says_so(restarts, booted_ms):
-    case = CASE.changed(plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=restarts)
+    case = changed(CASE, plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=restarts)
     assert in_check(case)[1] == {1: booted_ms, 2: booted_ms}
 
 
 def test_monotonic_clock_continues_through_a_crash_that_keeps_the_power():
-    case = CASE.changed(plan=(Fault(200 * MS, K.CRASH, 30 * MS),), monotonic_restarts=True)
+    case = changed(CASE, plan=(Fault(200 * MS, K.CRASH, 30 * MS),), monotonic_restarts=True)
     outcomes = set()
     for seed in range(10):
         seeded = replace(case, seed=seed)
@@ -161,7 +161,7 @@ def test_timer_keeps_its_length_on_a_clock_that_has_begun_anew():
             yield cluster.sleep(ms)
             times.append(getattr(cluster.hosts[1], "booted_ms", None))
 
-    case = CASE.changed(plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=True)
+    case = changed(CASE, plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=True)
     Simulation(Hosts(Waiting, Waiting), watch).run(case).check()
     assert times == [None, 130]
 
@@ -179,7 +179,7 @@ def test_only_hosts_take_the_key():
         parse({"monotonic_restarts": True})
     for target in (KeyValue, with_functions({"web": print})):
         with pytest.raises(InvalidInput, match="monotonic_restarts: only a simulation of Hosts"):
-            Simulation(target, Asks).run(CASE.changed(monotonic_restarts=True))
+            Simulation(target, Asks).run(changed(CASE, monotonic_restarts=True))
 
 
 @pytest.mark.slow
@@ -212,7 +212,7 @@ def test_long_story_keeps_the_wrong_clocks_and_their_correction():
 
     clocks = (ClockKnobs(85_000, 0), ClockKnobs(0, -86))
     jump = Fault(MS, K.WALL_JUMP, 0, amount=2_000)
-    case = CASE.changed(clocks=clocks, plan=(jump,), resets_clocks=True)
+    case = changed(CASE, clocks=clocks, plan=(jump,), resets_clocks=True)
     story = Simulation(Hosts(Chatting, Chatting), Failing).run(case).outline()
     assert "n1 has a clock that runs 8.5% too fast" in story
     assert "n2 has a clock that is 86 ms behind" in story

@@ -17,6 +17,7 @@ from quorker_sim import (
 )
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.plain_words import assert_plain
 
 
@@ -101,7 +102,7 @@ def test_wrong_call_is_reported(call, words):
 
     simulation = Simulation(Hosts(Front, Store), Wrong, faults=[])
     assert words in str(
-        simulation.run(simulation.case(0).changed(custom=(CustomStep(MS, "Wrong"),))).violation
+        simulation.run(changed(simulation.case(0), custom=(CustomStep(MS, "Wrong"),))).violation
     )
 
 

@@ -10,6 +10,7 @@ import pytest
 from quorker_sim import Host, Hosts, Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 
 log = logging.getLogger("test_logs")
 
@@ -32,7 +33,7 @@ def logged_by(act, workload=Asks):
             reply("ok")
 
     simulation = Simulation(Hosts(Node, Node), workload, faults=[])
-    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, workload.__name__, 1),))
+    case = changed(simulation.case(0), custom=(CustomStep(100 * MS, workload.__name__, 1),))
     run = simulation.run_with_story(case)
     assert run.violation is None
     return [(each.lane, each.text) for each in run.story.events if each.text.startswith("logs: ")]

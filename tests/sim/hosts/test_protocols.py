@@ -26,6 +26,7 @@ from quorker_sim.stories.events import EventKind
 from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.host_randomness import replacing
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 
@@ -39,7 +40,7 @@ def run_script(script, *hosts, parts=(), seed=0, **options):
             yield from script(self.cluster, client)
 
     simulation = Simulation(Hosts(*hosts, **options), Script, *parts, faults=[])
-    return simulation.run(simulation.case(seed).changed(custom=(CustomStep(MS, "Script"),)))
+    return simulation.run(changed(simulation.case(seed), custom=(CustomStep(MS, "Script"),)))
 
 
 # ---------------------------------------------------------------------- random numbers
@@ -214,7 +215,7 @@ def test_planned_fault_of_a_spared_host_moves_with_a_warning_and_an_injected_one
     def script(cluster, client):
         yield cluster.inject("crash", 1, ms=5)
 
-    case = sparing_one.case(0).changed(plan=(Fault(MS, FaultKind.PAUSE, MS, node=1),), traps=(), custom=())
+    case = changed(sparing_one.case(0), plan=(Fault(MS, FaultKind.PAUSE, MS, node=1),), traps=(), custom=())
     with pytest.warns(SimulationWarning, match="for a spared host"):
         assert [*troubles_of(sparing_one.run(case))] in (["n2"], ["n3"])
     assert [*troubles_of(run_script(script, Silent, spared=[1]))] == ["n1"]

@@ -1,7 +1,5 @@
 """A few seeds reach all faults of the simulator. `make verify` and `make fuzz` run more."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """One case has one digest: after other runs, and in a process with another hash seed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The same cases everywhere give the same runs, and hidden randomness is found and named."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

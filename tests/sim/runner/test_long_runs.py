@@ -1,7 +1,5 @@
 """The event budget of a scenario ends only a run that makes no progress."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_sim import run

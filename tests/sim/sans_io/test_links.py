@@ -1,7 +1,5 @@
 """The simulated network: its faults, and that a message's fate depends on nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

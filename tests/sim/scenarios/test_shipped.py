@@ -1,7 +1,5 @@
 """Shipped scenarios end as they say. `quorker sim run FILE` runs all of their seeds."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +17,7 @@ from quorker_sim.scenario_files.scenario import dump, judge, load, parse, shippe
 from quorker_sim.verification.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.verification.mutants.hunt import overlooked, run_with
 from quorker_sim.verification.mutants.mutant import planted
+from tests.support.changed_cases import changed
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow
@@ -82,7 +81,7 @@ def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> No
 )
 def test_run_that_keeps_going_shows_the_harm_and_reports_its_first_violation(name, safe, unsafe) -> None:
     scenario = load(name)
-    case = scenario.case.changed(keep_going=True)
+    case = changed(scenario.case, keep_going=True)
     assert run(case).check().calls("read-linear")[0]["story_result"] == safe
     with planted(MUTANTS[scenario.expect.mutant]):
         harmed = run(case)
@@ -112,4 +111,4 @@ def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
 def test_there_are_enough_scenarios_for_both_kinds_of_clusters() -> None:
     cases = [load(path).case for path in FILES]
     assert len(cases) >= 40
-    assert sum(case.subject.jobs is not None for case in cases) >= 10
+    assert sum(case.subject.clients > 0 for case in cases) >= 10

@@ -18,6 +18,7 @@ from quorker_sim.generators.nearby_schedules import SCHEDULES, nearby
 from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.world.units import MS
 from tests.sim.simulation.targets import TARGETS
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 
@@ -64,8 +65,9 @@ def save(tmp_path):
     def save(*plan, **more):
         steps, jobs = (CustomStep(100 * MS, "Takes"),), JobsKnobs(clients=1, colocated=0)
         run = counting().run(
-            Case(SimulationOnCore(voters=1, custom=steps, jobs=jobs), chaos_ns=200 * MS, plan=plan).changed(
-                **more
+            changed(
+                Case(SimulationOnCore(voters=1, custom=steps, jobs=jobs), chaos_ns=200 * MS, plan=plan),
+                **more,
             )
         )
         assert run.violation.detail.startswith("issued twice")

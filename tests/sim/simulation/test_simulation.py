@@ -1,8 +1,6 @@
 """Users' own workloads, oracles and faults find the bugs of a state machine, and are shrunk,
 explained and replayed like the built-in ones."""
 
-from __future__ import annotations
-
 import runpy
 from dataclasses import replace
 from pathlib import Path

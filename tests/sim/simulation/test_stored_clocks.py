@@ -20,6 +20,7 @@ from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import value_of
 from tests.support import stored_defaults
+from tests.support.changed_cases import changed
 from tests.support.stored_defaults import Model, Plain, wrong_readers
 
 pytestmark = pytest.mark.slow
@@ -47,7 +48,7 @@ def on_hosts(script, **functions):
 
     kind = type("Caller", (Caller,), {"functions": functions})
     simulation = Simulation(Hosts(kind, kind), Script, faults=[])
-    run = simulation.run(simulation.case(0).changed(custom=(CustomStep(100 * MS, "Script"),)))
+    run = simulation.run(changed(simulation.case(0), custom=(CustomStep(100 * MS, "Script"),)))
     return [call.value for call in run.check().history]
 
 

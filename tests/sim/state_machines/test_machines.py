@@ -1,7 +1,5 @@
 """A user's state machine runs under every kind of fault, and its typical mistakes are found."""
 
-from __future__ import annotations
-
 import itertools
 import runpy
 from collections import Counter

@@ -1,7 +1,5 @@
 """The diagram page contains the whole story, with the right spans, and runs in a browser."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Explanations: the causal past of a violation, reduced and in plain words."""
 
-from __future__ import annotations
-
 import re
 
 import pytest
@@ -9,6 +7,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.packing import packb
 from quorker_core.raft.state import RaftState
+from quorker_sim.cluster.stories.words import format_group, line_message
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stories.ending import end_story
 from quorker_sim.stories.events import LOG, RUN, EventKind, Message
@@ -23,7 +22,6 @@ from quorker_sim.stories.explain import (
 from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import events_about
-from quorker_sim.cluster.stories.words import format_group, line_message
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted

@@ -1,7 +1,5 @@
 """The story of a run: it changes nothing, and every event knows what caused it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -24,6 +22,7 @@ from quorker_sim.workloads.bare_raft.run import Cluster
 from quorker_sim.workloads.profiles import CHURN, LONG, LONG_JOBS, SHORT, expand
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +39,7 @@ def suffering(*plan: Fault, profile: Profile = LONG_JOBS, seed: int = 0) -> Case
     network."""
     case = expand(seed, replace(profile, sizes=(3,)))
     network = replace(case.network, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
-    return case.changed(plan=plan, traps=(), network=network, dead_in_calm=0)
+    return changed(case, plan=plan, traps=(), network=network, dead_in_calm=0)
 
 
 def of_kind(story: Story, kind: EventKind) -> list[StoryEvent]:
@@ -83,7 +82,7 @@ def test_recording_changes_nothing_when_messages_are_late() -> None:
     for seed in (1, 2, 8):
         case = expand(seed)
         network = replace(case.network, late_ppm=300_000, late_max_ns=500 * MS)
-        case = case.changed(network=network, steady=True)
+        case = changed(case, network=network, steady=True)
         assert obstacle(case) == ""
         assert told(case)[1].digest == run_case(case).digest
 

@@ -1,7 +1,5 @@
 """Clocks of simulated machines: wrong rates, and wall clocks that jump."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

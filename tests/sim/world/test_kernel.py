@@ -1,7 +1,5 @@
 """The kernel is a simpy environment, on which processes and cheap calls share one order."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Draws: keyed by purpose, within their limits, and the same in every process."""
 
-from __future__ import annotations
-
 from quorker_sim.world.randomness import Stream, key, mix
 
 

@@ -218,8 +218,8 @@ class Accounts:
         """Return when the process of each worker was frozen."""
         freezes = defaultdict[str, list[Period]](list)
         for span in spans_of(self.story):
-            for worker, host in self.story.facts.homes.items():
-                if span.kind == "frozen" and span.lane in (worker, host):
+            for worker, home in self.story.facts.homes.items():
+                if span.kind == "frozen" and span.lane in (worker, home):
                     freezes[worker].append((span.from_ns, span.to_ns))
         return freezes
 

@@ -8,11 +8,11 @@ replaced by those of the lesson, so that its later texts stay true.
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from quorker_sim.cluster.stories.narration.jobs import ShownJob
 from quorker_sim.core_engine.members.driver import leader_of
 from quorker_sim.experiments.playground.controls import Effect
 from quorker_sim.experiments.playground.session import Playground, VisitorAction
 from quorker_sim.experiments.views import NodeView, view_of
-from quorker_sim.cluster.stories.narration.jobs import ShownJob
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,8 +179,8 @@ class Guide:
     @property
     def leader(self) -> int:
         """Return the running leader of the highest term, or 0."""
-        host = leader_of(self.playground.cluster.nodes)
-        return 0 if host is None else host.id
+        node = leader_of(self.playground.cluster.nodes)
+        return 0 if node is None else node.id
 
     def member(self, name: str) -> NodeView:
         return view_of(self.playground.cluster.nodes[self.cast[name]])
@@ -202,5 +202,5 @@ class Guide:
     @property
     def is_working(self) -> bool:
         """Return whether the worker that holds the lease of the newest job has started it."""
-        host = self.playground.cluster.nodes.get(self.job().worker)
-        return any(client.in_hand for client in getattr(host, "colocated", ()))
+        node = self.playground.cluster.nodes.get(self.job().worker)
+        return any(client.in_hand for client in getattr(node, "colocated", ()))

@@ -7,6 +7,7 @@ same session again, and a link needs to hold nothing else.
 import math
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
@@ -14,11 +15,11 @@ from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
 from quorker_sim.cluster.cases.sizes import resized
-from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore, OnStack
 from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
-from quorker_sim.runner.any_case import build
+from quorker_sim.runner.any_case import build, on_core
 from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
@@ -36,7 +37,7 @@ RECOVERY_ELECTIONS: Final = 10
 NO_REAL_STACK: Final = "The browser cannot run the real stack; for real = true, use `quorker sim run`"
 
 
-def slow_cluster(seed: int, members: int) -> Case:
+def slow_cluster(seed: int, members: int) -> Case[JobsOnCore]:
     """Return a cluster whose messages, timers and jobs are slow enough to watch. Each member has
     one worker in its process."""
     return Case(
@@ -90,10 +91,11 @@ class Playground:
         mutant: str = "",
         actions: Iterable[VisitorAction] = (),
     ) -> None:
-        self.case = case or slow_cluster(seed, members)
-        check_case(self.case, "playground")
-        if self.case.subject.has_production_code:
+        case = case or slow_cluster(seed, members)
+        check_case(case, "playground")
+        if isinstance(case.subject, OnStack):
             raise InvalidInput(NO_REAL_STACK)
+        self.case = on_core(case)
         self.mutant = mutant
         self.work_max = math.inf
         self.actions = list(actions)
@@ -230,12 +232,14 @@ class Playground:
         case = self.controls.case
         ops = by_time(op for op in case.subject.ops if op.at_ns < end_ns)
         plan = by_time(self.controls.plan_until(end_ns))
-        return case.changed(chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan, ops=ops)
+        return replace(
+            case, subject=replace(case.subject, ops=ops), chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan
+        )
 
     def _backlog_ms(self) -> int:
         """Return enough time for a healed cluster to start all unfinished jobs. The simulator skips
         the work of a job that starts after `chaos`."""
-        jobs = self.case.subject.jobs
+        jobs = self.case.subject.jobs if isinstance(self.case.subject, JobsOnCore) else None
         unfinished = sum(row.state != "Succeeded" for row in self.narration.board.rows)
         if jobs is None or not jobs.reliable or not unfinished:
             return 0

@@ -1,7 +1,5 @@
 """The words of stories for messages, writes and commands. No entry can make them raise."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -23,7 +21,6 @@ from quorker_core.raft.messages import (
     RequestVote,
     SnapshotMeta,
 )
-from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.cluster.stories.words import (
     asks,
     describe_write,
@@ -36,6 +33,7 @@ from quorker_sim.cluster.stories.words import (
     line_message,
     message_details,
 )
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.text import Tag, values_in
 
 _codec: Any = msgpack

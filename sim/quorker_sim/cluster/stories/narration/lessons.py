@@ -34,7 +34,7 @@ def lesson_lines(report: RunReport, story: Story, narration: Narration) -> Itera
         yield f"  The harm: {LOSSES[oracle][0].lower()}{LOSSES[oracle][1:]}"
         if lesson.unchecked:
             yield f"  After this breach, the simulator cannot check {lesson.unchecked}."
-    if (without := report.case.subject.without) and not report.lessons:
+    if (without := narration.subject.without) and not report.lessons:
         yield f"Nothing in this run needed {listed(without)}. Other faults or seeds may need it."
 
 

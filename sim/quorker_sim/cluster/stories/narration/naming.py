@@ -5,6 +5,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import Deployment
+from quorker_sim.cluster.stories.narration.subject_summary import SubjectSummary
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, entry, fill, rewritten, values_in
 
@@ -15,13 +16,13 @@ def capitalized(words: str) -> str:
     return f"{words[:1].upper()}{words[1:]}"
 
 
-def client_name(case: Case, lane: str) -> str:
+def client_name(subject: SubjectSummary, lane: str) -> str:
     """Return the name for the lane of a client. The last client of a deployment is no worker, and
     neither is the operator of a real cluster, who comes after the clients."""
-    subject, number = case.subject, ProcessId(lane).number
-    if subject.has_production_code and number == subject.clients + 1:
+    number = ProcessId(lane).number
+    if subject.has_production_code and number == len(subject.homes) + 1:
         return "the operator"
-    return "the client" if subject.callers and number == subject.clients else f"worker {number}"
+    return "the client" if subject.workers < number <= len(subject.homes) else f"worker {number}"
 
 
 def format_entry_range(first: int, last: int = 0) -> str:

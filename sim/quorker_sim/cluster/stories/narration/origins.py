@@ -94,7 +94,7 @@ class Origins:
 
     def shared_fates(self, cast: set[str], since_ns: int) -> list[Sentence]:
         """Tell when the workers among these lanes have died or frozen with their members."""
-        guests = {host: each for each, host in self._story.facts.homes.items() if each in cast - {host}}
+        guests = {home: each for each, home in self._story.facts.homes.items() if each in cast - {home}}
         found: list[Sentence] = []
         for event in self._events:
             if event.kind in (K.CRASH, K.PAUSE) and event.lane in guests and event.at_ns >= since_ns:

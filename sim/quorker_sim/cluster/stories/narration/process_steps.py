@@ -180,4 +180,4 @@ def _failure_of(records: Sequence[CallRecord], sent_ns: int) -> CallRecord | Non
 
 def _client_in(story: Story, process: str) -> str:
     """Return the client that lives in a process, which may be that of a member."""
-    return next((client for client, host in story.facts.homes.items() if host == process), process)
+    return next((client for client, home in story.facts.homes.items() if home == process), process)

@@ -24,6 +24,7 @@ from quorker_sim.cluster.stories.narration.naming import (
     format_entry_range,
     with_process_names,
 )
+from quorker_sim.cluster.stories.narration.subject_summary import summary_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import PROBE
 from quorker_sim.stories.foreign_text import recognized
@@ -87,16 +88,14 @@ class Narration:
     def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
-        facts_of(story).homes = {
-            client_id(number): host for number, host in enumerate(case.hosts_of_clients, 1)
-        }
+        self.subject = summary_of(case)
         self.facts = facts_of(story)
-        self.ledger = Ledger(facts_of(story))
-        self.board = JobBoard(facts_of(story), self.ledger, self._say)
-        counters = {op.counter for op in case.subject.ops if op.counter}
-        self.clients = ClientNews(story, counters, self.ledger, self.board, self._say)
+        self.facts.homes = {client_id(number): home for number, home in enumerate(self.subject.homes, 1)}
+        self.ledger = Ledger(self.facts)
+        self.board = JobBoard(self.facts, self.ledger, self._say)
+        self.clients = ClientNews(story, {*self.subject.counters}, self.ledger, self.board, self._say)
         self.has_jobs = case.subject.clients > 0
-        self.election_ms = case.subject.election_timeout_ms
+        self.election_ms = self.subject.election_ms
         self._case = case
         self._story = story
         self._own_instants = own_instants
@@ -137,7 +136,7 @@ class Narration:
             return "an unknown client"
         # The workers that the recovery starts may take jobs of the scenario.
         is_extra = PROBE.fullmatch(name) and not self.board.tells_all
-        return "an extra worker" if is_extra else client_name(self._case, name)
+        return "an extra worker" if is_extra else client_name(self.subject, name)
 
     def tell(self, text: str, tone: str = "") -> None:
         self.sentences.append(Sentence(self._story.now(), text, tone))
@@ -185,9 +184,7 @@ class Narration:
         self.tell(f"{verdict}: “{self.written(promise)}.”", "bad")
 
     def _is_news(self, event: StoryEvent) -> bool:
-        is_start = not self._case.subject.predicts_production and not (
-            event.at_ns or event.kind is EventKind.FAULT
-        )
+        is_start = not self.subject.is_deployment and not (event.at_ns or event.kind is EventKind.FAULT)
         return not is_start and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane)
 
     def _follow_log(self, count: int) -> None:
@@ -259,7 +256,7 @@ class Narration:
             case EventKind.CONFIG if self._roles.get(who) == "leader" and text not in self._configurations:
                 self._configurations.add(text)
                 return fill("the cluster now {}", without(text, Tag.SINCE))
-            case EventKind.OPERATION if "news" in event.details and self._case.subject.timing:
+            case EventKind.OPERATION if "news" in event.details and self.subject.has_timing:
                 return event.text_in("news")
             case EventKind.OPERATION if Trait.MEMBERSHIP in event.traits:
                 return fill("{} {}", who, text)
@@ -274,7 +271,7 @@ class Narration:
             self._say(f"The planned fault `{word}` has no effect.", "warn")
         elif event.kind is EventKind.FAULT:
             self._committed_at[event.number] = self.ledger.position
-            if self._case.subject.has_production_code and (
+            if self.subject.has_production_code and (
                 event.details["fault"] in KILLS or event.details.get("word") in ("lost-disk", "damaged-disk")
             ):
                 self._kills.update(dict.fromkeys(map(str, event.values(Tag.LANE) or self._roles), event))
@@ -394,4 +391,4 @@ class Narration:
         for event in reversed(earlier):
             if event.lane == member and isinstance(voters := event.details.get("voters"), list):
                 return {*voters}
-        return {member_id(node) for node in range(1, self._case.subject.voters + 1)}
+        return {member_id(node) for node in range(1, self.subject.voters + 1)}

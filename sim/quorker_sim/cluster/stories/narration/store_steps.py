@@ -273,5 +273,5 @@ class FailureNarration(Narration):
         return fill(
             "It lasts until about {}{}.",
             end,
-            fill(", and work must stop {}", stop) if self._case.subject.has_cluster else "",
+            fill(", and work must stop {}", stop) if self.subject.has_members else "",
         )

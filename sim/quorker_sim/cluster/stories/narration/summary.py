@@ -19,8 +19,9 @@ from typing import Final, NamedTuple
 
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.fault_words import network_troubles
+from quorker_sim.cases.fault_words import network_flaws
 from quorker_sim.cases.report import RunReport, breach_words
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
 from quorker_sim.cluster.cases.oracle_names import OF_RAFT, ORACLES
@@ -40,6 +41,7 @@ from quorker_sim.cluster.stories.narration.lessons import lesson_lines, lesson_s
 from quorker_sim.cluster.stories.narration.naming import capitalized
 from quorker_sim.cluster.stories.narration.sentences import Narration, Sentence
 from quorker_sim.cluster.stories.narration.store_steps import FailureNarration
+from quorker_sim.cluster.stories.narration.subject_summary import summary_of
 from quorker_sim.scenario_files.scenario import Scenario, unreached
 from quorker_sim.scenario_files.untested import misses, mistakes_in
 from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
@@ -85,18 +87,21 @@ SITUATIONS: Final = {
 def narrate(case: Case, story: Story, report: RunReport) -> Narration | None:
     """Add names and sentences to the `story` of a finished run. A run of a simulation has no
     narration, and neither has a passing run of a store alone."""
-    if case.subject.has_users_code or not (case.subject.has_cluster or report.violation):
+    if isinstance(case.subject, UsersSimulation):
+        return None
+    subject = summary_of(case)
+    if not (subject.has_members or report.violation):
         return None
     if isinstance(report.violation, Hang):  # The ledger's store could hang too.
         facts_of(story).stores.clear()
-    kind = FailureNarration if report.violation and not case.subject.keep_going else Narration
+    kind = FailureNarration if report.violation and not subject.keep_going else Narration
     narration = kind(case, story)
     narration.board.is_finished = True
-    facts_of(story).sizes = case.subject.sizes
-    has_breach = (report.violation and case.subject.keep_going) or report.lessons
+    facts_of(story).sizes = subject.sizes
+    has_breach = (report.violation and subject.keep_going) or report.lessons
     errors = [Exception] if has_breach else []  # A store with a bug may raise.
-    with resized(case.subject.sizes), suppress(*errors):
-        narration.follow(None if case.subject.predicts_production else _last_event(story))
+    with resized(subject.sizes), suppress(*errors):
+        narration.follow(None if subject.is_deployment else _last_event(story))
     story.names = narration.board.names
     story.ledger = narration.ledger
     clause = clause_of(report.violation, story.chosen_names()) if report.violation else ""
@@ -115,7 +120,7 @@ def narrate(case: Case, story: Story, report: RunReport) -> Narration | None:
         for number, each in zip(_events_of(story, shown), shown, strict=True)
     ]
     story.breach = narration.in_story_names(clause) or (breach_words(report) if report.lessons else "")
-    story.sentences.insert(0, (1, _what_ran(case, narration)))
+    story.sentences.insert(0, (1, _what_ran(narration)))
     return narration
 
 
@@ -156,7 +161,7 @@ def tell(scenario: Scenario, run: Narrated, remedy: str = "", *, full: bool = Fa
         return Told(
             report,
             story.breach,
-            [_what_ran(case, narration), *facts_of(story).about_app, *_network(case), *lines],
+            [_what_ran(narration), *facts_of(story).about_app, *_network(case), *lines],
         )
     return Told(report, "", _lines(scenario, story, report, narration, remedy, full=full))
 
@@ -168,7 +173,7 @@ def failure_lines(
         return []
     if full:
         return [*full_outline(story)]
-    if report.case.subject.keep_going:  # Such a run shows the harm that follows its breach.
+    if narration.subject.keep_going:  # Such a run shows the harm that follows its breach.
         return [*_timeline(narration.sentences, (), narration), *experience(story.calls)]
     *lines, last = (
         f"{format_instant(each.at_ns):>11}  {narration.written(each.text)}" for each in narration.sentences
@@ -185,12 +190,12 @@ def _lines(
     *,
     full: bool,
 ) -> list[str]:
-    what_ran = [_what_ran(report.case, narration), *facts_of(story).about_app] if narration else []
+    what_ran = [_what_ran(narration), *facts_of(story).about_app] if narration else []
     if full or narration is None:
         lines = full_outline(story) if full else outline(story, remedy)
         return [*what_ran, *lines, *experience(story.calls), *_guarantees(scenario, report, story, narration)]
     said = [
-        *(() if report.case.subject.predicts_production else _connections(story, narration)),
+        *(() if narration.subject.is_deployment else _connections(story, narration)),
         *narration.sentences,
         *lesson_sentences(report, story),
         *_situations(scenario, story),
@@ -211,10 +216,10 @@ def _lines(
     ]
 
 
-def _what_ran(case: Case, narration: Narration) -> str:
+def _what_ran(narration: Narration) -> str:
     """Return the first line of a story: its engine, and the timeouts on which its times depend."""
-    subject = case.subject
-    if not subject.has_cluster:
+    subject = narration.subject
+    if not subject.has_members:
         return "This run uses a job store alone, with drawn commands."
     ledger = narration.ledger
     usual = TIMINGS["default"]
@@ -223,15 +228,17 @@ def _what_ran(case: Case, narration: Narration) -> str:
     )
     times = [f"an election timeout of {format_duration(narration.election_ms * MS)}"]
     defaults = [usual.election_ms]
-    if subject.jobs is not None:
-        clients = range(1, subject.clients - subject.callers + 1)
+    if subject.lease_ms:
+        clients = range(1, subject.workers + 1)
         ttls = {opened.ttl_ms for each, opened in ledger.sessions.items() if ledger.worker(each) in clients}
         times.append(
-            f"a lease of {' or '.join(format_duration(ms * MS) for ms in sorted(ttls or [subject.jobs.ttl_ms]))}"
+            f"a lease of {' or '.join(format_duration(ms * MS) for ms in sorted(ttls or [subject.lease_ms]))}"
         )
         defaults.append(usual.session_ttl_ms)
     in_production = (
-        "" if subject.timing else f" (production: {listed([format_duration(ms * MS) for ms in defaults])})"
+        ""
+        if subject.has_timing
+        else f" (production: {listed([format_duration(ms * MS) for ms in defaults])})"
     )
     without = subject.without
     removal = f" The file removes {listed(without)} from that code." if without else ""
@@ -240,15 +247,15 @@ def _what_ran(case: Case, narration: Narration) -> str:
 
 def _network(case: Case) -> Iterator[str]:
     """Tell what the network does besides the planned faults, because a failure may need that."""
-    if troubles := network_troubles(case.network):
-        yield f"Until all faults end, the network has {listed(troubles)}."
+    if flaws := network_flaws(case.network):
+        yield f"Until all faults end, the network has {listed(flaws)}."
 
 
 def _connections(story: Story, narration: Narration) -> Iterator[Sentence]:
     """Tell which member each remote client uses first."""
     firsts = narration.clients.first_members
-    hosts = story.facts.homes.values()
-    if pairs := [fill("{} uses {}", lane(each), lane(firsts[each])) for each in hosts if each in firsts]:
+    homes = story.facts.homes.values()
+    if pairs := [fill("{} uses {}", lane(each), lane(firsts[each])) for each in homes if each in firsts]:
         yield Sentence(0, fill("At first, {}.", listed(pairs)), "")
 
 
@@ -429,7 +436,7 @@ def _logs(panels: Sequence[dict[int, list[int]]]) -> Iterator[str]:
 
 
 def _outcome(story: Story, narration: Narration, report: RunReport) -> Iterator[str]:
-    if not report.case.subject.predicts_production:
+    if not narration.subject.is_deployment:
         entries = counted(report.committed, "committed entry", "committed entries")
         yield f"The cluster has recovered, and its members agree on {entries}."
     if "cluster restored" not in report.sometimes:  # A backup lacks the newer jobs.
@@ -437,7 +444,7 @@ def _outcome(story: Story, narration: Narration, report: RunReport) -> Iterator[
         yield from unknown_calls(story.calls, accounts.jobs)
         yield from narration.board.tasks.calls_without_jobs()
         yield from map(narration.written, job_summary(accounts))
-        if report.case.subject.predicts_production:  # The jobs of a test case take a random time.
+        if narration.subject.is_deployment:  # The jobs of a test case take a random time.
             yield from latencies(accounts.jobs)
             yield from map(narration.written, (*slots_without_jobs(accounts), *worst_job(accounts)))
 

@@ -23,7 +23,7 @@ from quorker_sim.world.units import MS
 LEASES_MAX: Final = 8
 TOKEN_DIGITS: Final = 6
 FAULT_ROW: Final = 0.22  # as a share of the row of a lease
-TROUBLES: Final = ("frozen", "stopping", "down")
+OUTAGES: Final = ("frozen", "stopping", "down")
 GIVING_UP: Final = {
     "release": "gives the job back",
     "requeue": "requeues the job",
@@ -105,7 +105,7 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
         if lease.token in work:
             texts = ["uses the lock", "uses"] if lease.kind == "lock" else ["runs the job", "runs"]
             _draw_span(axes, work[lease.token], row + 0.62, window, char_ms, texts=texts, color=c.BLUE)
-        for span in _troubles(story, spans, story.facts.homes.get(lane, lane)):
+        for span in _outages(story, spans, story.facts.homes.get(lane, lane)):
             texts = [f"the worker is {span.kind}", span.kind]
             _draw_span(axes, span, row + (0.82 if work else 0.66), window, char_ms, texts=texts, color=c.RED)
 
@@ -127,9 +127,9 @@ def _process_name(story: Story, part: Text) -> str | None:
     return c.process_name(story, part) if part.tag is Tag.LANE else None
 
 
-def _troubles(story: Story, spans: Sequence[StorySpan], lane: str) -> Iterator[StorySpan]:
+def _outages(story: Story, spans: Sequence[StorySpan], lane: str) -> Iterator[StorySpan]:
     """Yield the periods in which a process is frozen, down or cut off."""
-    yield from (span for span in spans if span.lane == lane and span.kind in TROUBLES)
+    yield from (span for span in spans if span.lane == lane and span.kind in OUTAGES)
     for span in c.faults_among(story, spans):
         fault = story[span.number]
         if fault.details["fault"] in ("isolate", "client-isolate") and lane in struck_by(fault):

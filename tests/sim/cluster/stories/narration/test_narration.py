@@ -20,6 +20,7 @@ from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.workloads.profiles import PROFILES, expand
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 both_engines = pytest.mark.parametrize("real", [False, True], ids=["twins", "real"])
@@ -227,7 +228,7 @@ def test_drawn_run_has_distinct_names_no_breach_and_the_same_course_when_told(pr
 
 
 def test_ledger_follows_real_members_through_their_history_and_a_restore():
-    case, story = expand(4, PROFILES["history"]).changed(restores=True), Story()
+    case, story = changed(expand(4, PROFILES["history"]), restores=True), Story()
     with patch.object(CommittedLog, "tell", autospec=True, side_effect=CommittedLog.tell) as tell:
         narrated(case, story)
     assert ledger_of(story).store.chain == tell.call_args.args[0].store.chain

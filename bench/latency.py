@@ -27,10 +27,11 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnStack
-from quorker_sim.stack_engine import devices
-from quorker_sim.stack_engine.devices import SECRET, Computer, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
+from quorker_sim.stack_engine.world import SECRET, StackWorld
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import client_id, member_id
 from quorker_sim.world.units import MS
@@ -69,7 +70,7 @@ class TimedProcess(Process):
 
     def _before_file_call(self, operation: str, path: str) -> None:
         if operation == "fdatasync" and not self._is_in_thread and not self.is_dead:
-            self.blocked_until = self.world.seconds() + self.latency(self.world.case.disk)
+            self.blocked_until = self.world.seconds() + self.disk_latency()
             self.freeze()
             Context().run(self.world.nursery.start_soon, self._resume_at, self.blocked_until)
 
@@ -95,7 +96,9 @@ def run[T](
     disk = DiskKnobs("constant", round(fsync_ms * MS))
     case = Case(JobsOnStack(), network=network, disk=disk, events_max=10**9)
     world, results = StackWorld(case, Trace(), JumpingClock()), list[T]()
-    world.seconds = lambda: max(world.clock.current_time(), getattr(this_machine().devices, "blocked_until", 0))
+    world.seconds = lambda: max(
+        world.clock.current_time(), getattr(this_machine().devices, "blocked_until", 0)
+    )
 
     async def main() -> None:
         async with trio.open_nursery() as world.nursery:
@@ -107,7 +110,11 @@ def run[T](
                 await trio.sleep(ELECTION_SECONDS)
                 results.append(await measure())
 
-    with world.scratch_directory(), patch.multiple(devices, PARTIAL_WRITES=0, LATE_DISK_CALLS=1):
+    with (
+        world.scratch_directory(),
+        patch("quorker_sim.stack_engine.tcp.PARTIAL_WRITES", 0),
+        patch("quorker_sim.stack_engine.process.LATE_DISK_CALLS", 1),
+    ):
         run_loop(world, main)
     if world.violation is not None:
         raise world.violation

@@ -115,7 +115,7 @@ def test_only_written_keys_are_named(keys, named):
 
 
 @pytest.mark.slow
-def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
+def test_reliable_jobs_of_the_stack_engine_take_exactly_their_work(monkeypatch):
     worked = []
     monkeypatch.setattr(
         "quorker_sim.stack_engine.oracles.leases.Holder.work_seconds",

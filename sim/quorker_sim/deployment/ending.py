@@ -23,9 +23,9 @@ from quorker_sim.cluster.cases.operations import Op, OpKind
 from quorker_sim.cluster.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
-from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.operator import Operator
-from quorker_sim.stack_engine.plain_commands import RealClient
+from quorker_sim.stack_engine.plain_commands import StackClient
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.phrases import format_duration, listed
 from quorker_sim.world.process_ids import ProcessId, client_id, member_id
@@ -274,12 +274,12 @@ class Ending:
 
     def _wait_of(self, number: int, op: Op) -> Left:
         who = lane(client_id(number))
-        host = self._stack.processes_of_clients[number - 1]
-        cut_off = "" if self._conditions.is_served(host) else "it is cut off"
+        process = self._stack.processes_of_clients[number - 1]
+        cut_off = "" if self._conditions.is_served(process) else "it is cut off"
         if op.kind is OpKind.LOCK:
-            return Left(fill("{} waits for the lock on {}", who, resource_of(op)), cut_off, [host])
+            return Left(fill("{} waits for the lock on {}", who, resource_of(op)), cut_off, [process])
         no_job = "" if self._is_offered() else "no offered job is left"
-        return Left(fill("{} waits for a job to fetch", who), cut_off or no_job, [host])
+        return Left(fill("{} waits for a job to fetch", who), cut_off or no_job, [process])
 
     def _lags(self, member: ProcessId) -> bool:
         """Return whether a member that reaches the leader lacks entries or its vote."""
@@ -312,12 +312,12 @@ class Ending:
         name = self._leader()
         return bool(name) and self._stack.nodes[name].replica.raft.has_own_term_commit
 
-    def _awake_clients(self) -> list[tuple[int, RealClient]]:
-        hosts = self._stack.processes_of_clients
+    def _awake_clients(self) -> list[tuple[int, StackClient]]:
+        processes = self._stack.processes_of_clients
         return [
             (number, each)
             for number, each in self._workload.clients.items()
-            if self._conditions.can_act(hosts[number - 1])
+            if self._conditions.can_act(processes[number - 1])
         ]
 
     def _workers(self) -> list[ProcessId]:

@@ -39,8 +39,8 @@ from quorker_sim.deployment.rules import rule_words, set_rule
 from quorker_sim.deployment.worker_processes import WorkerProcesses
 from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.oracles.owed_jobs import WAITING
-from quorker_sim.stack_engine.devices import Process
-from quorker_sim.stack_engine.plain_commands import PATIENCE_MS, CommandWorkload, RealClient
+from quorker_sim.stack_engine.plain_commands import PATIENCE_MS, CommandWorkload, StackClient
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.worker import RESULT, TaskRunner
 from quorker_sim.stories.events import EventKind, Note, Trait
@@ -137,7 +137,7 @@ class ScenarioRunner(TaskRunner):
         return timed_out(grant.task, timeout) if reason is KillReason.TIMEOUT else None
 
 
-class ScenarioClient(RealClient):
+class ScenarioClient(StackClient):
     """Makes the job of each `enqueue` as its task does, and sets rules."""
 
     runner = ScenarioRunner
@@ -222,7 +222,13 @@ class ScenarioWorkload(CommandWorkload):
         self._planned_ms = planned_ns(self._case) // MS
         self._waiting: dict[trio.CancelScope, Op] = {}  # the calls that need the answer to an earlier one
 
-    def new_client(self, number: int, process: Process, cluster: Client | Node) -> RealClient:
+    @property
+    def _cleaner(self) -> StackClient:
+        """Return the client that only makes calls. The first one may have ended with its removed
+        member."""
+        return self.clients[len(self._computers)]
+
+    def new_client(self, number: int, process: Process, cluster: Client | Node) -> StackClient:
         """The final checks need every client as a worker, and a worker for every task."""
         client = ScenarioClient(number, process, cluster, self._checks)
         holder = client.holder
@@ -262,7 +268,7 @@ class ScenarioWorkload(CommandWorkload):
     def _perform_as(self, op: Op, act: Callable[[ScenarioClient], None]) -> bool:
         """Let the client of an operation act, and return whether it could."""
         client = self.clients.get(op.node)
-        if client is None or client.trouble:
+        if client is None or client.hindrance:
             super().perform(op)  # It records why the operation is skipped.
             return False
         try:
@@ -320,7 +326,9 @@ class ScenarioWorkload(CommandWorkload):
 
     def _is_far(self, job: Job) -> bool:
         last_wt = (
-            self._stack.computers[member_id(1)].clock.epoch_ms + self._world.origin_ns // MS + self._planned_ms
+            self._stack.computers[member_id(1)].clock.epoch_ms
+            + self._world.origin_ns // MS
+            + self._planned_ms
         )
         slot = dict(job.spec.headers).get(SLOT_HEADER)
         if slot is not None and int(slot) > last_wt:

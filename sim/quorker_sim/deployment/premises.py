@@ -47,10 +47,10 @@ class Premises:
         if self._looked_until - self._had_majority_at < self._step_seconds:
             return
         if usable := conditions.majority():
-            trouble = f"every majority of the members had {conditions.hindrance(usable, self._step_seconds)}"
+            problem = f"every majority of the members had {conditions.hindrance(usable, self._step_seconds)}"
         else:
-            trouble = fill("no majority of the members was up and connected{}", not_counting(self._stack))
-        self._world.leave_unchecked(WRITES, fill("for some time, {}", trouble))
+            problem = fill("no majority of the members was up and connected{}", not_counting(self._stack))
+        self._world.leave_unchecked(WRITES, fill("for some time, {}", problem))
 
     def _check_speed(self) -> None:
         conditions = self._conditions

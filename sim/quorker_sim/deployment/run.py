@@ -91,7 +91,9 @@ class DeploymentRun(PhasedRun):
     def settings_of(self, case: Case[OnStack]) -> RunSettings:
         usual = NodeConfig(data_dir=Path())
         names = ("segment_bytes", "reserve_bytes", "low_bytes")
-        return RunSettings(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
+        file_sizes = {name: getattr(usual, name) // SPACE_SCALE for name in names}
+        subject = case.of(Deployment).subject
+        return RunSettings(file_sizes=file_sizes, keeps_going=subject.keep_going, without=subject.without)
 
     def run(self) -> None:
         if self._knobs.app:

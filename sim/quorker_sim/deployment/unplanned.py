@@ -11,7 +11,7 @@ from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS, OF_RATES
 from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.deployment.faults import PlannedFault
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.violation import Violation

@@ -19,7 +19,7 @@ from importlib.machinery import PathFinder
 from itertools import takewhile
 from pathlib import Path
 from types import FrameType
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker.application import App, load_app
 from quorker.isolation.dates import Clock, following
@@ -29,12 +29,12 @@ from quorker.isolation.stored_clocks import expect_subject
 from quorker_core.errors import QuorkerError
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
 from quorker_sim.cluster.cases.knobs import DeploymentKnobs
-from quorker_sim.stack_engine.devices import Process, StackWorld
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine
 
-T = TypeVar("T")
 INSTALLED: Final = {"site-packages", "dist-packages"}
 _is_calling: Final = ContextVar("whether the App's code runs", default=False)
 _imported: Final[dict[str, tuple[Path, int]]] = {}  # the file of each module of an App, and its time
@@ -127,19 +127,18 @@ class GuardedApp:
         self._is_importing = False
         return apps
 
-    def call(self, call: Callable[[], T]) -> T:
+    def call[T](self, call: Callable[[], T]) -> T:
         """Make a call that may run the user's code. If the guard stops it, the run ends."""
         return self._call(call, self._randomness)
 
-    def _call(self, call: Callable[[], T], randomness: HostRandomness) -> T:
-        token = _is_calling.set(True)
+    def _call[T](self, call: Callable[[], T], randomness: HostRandomness) -> T:
         try:
-            return self._guard.run(partial(randomness.in_host, call))
+            with _is_calling.set(True):
+                return self._guard.run(partial(randomness.in_host, call))
         except AppRefused as refusal:  # The worker would only log it.
             self._guard.refusal = refusal
             raise
         finally:
-            _is_calling.reset(token)
             if self._guard.refusal and self._world.origin_ns:
                 self._world.end()
 

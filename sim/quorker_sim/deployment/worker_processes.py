@@ -22,7 +22,7 @@ import trio
 from quorker.worker import watchdog
 from quorker.worker.watchdog import KillReason, Watchdog
 from quorker.worker.watchdog_process import IDLE, LEASE
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_transport.machine import REAL, running_on
 
 

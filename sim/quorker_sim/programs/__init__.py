@@ -1,4 +1,4 @@
-"""Runs ordinary programs on the simulated machines of the real stack.
+"""Runs ordinary programs on the simulated machines of the stack engine.
 
 quorker's own code asks a `Machine` for its clocks, connections and files. An ordinary program asks
 the standard library. So during a run, `standard_library` replaces those functions by switches: a

@@ -8,15 +8,14 @@ in the process of a member.
 from collections.abc import Mapping, Sequence
 
 from quorker import App
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import UsersCase
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cases.report import RunReport
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import SimulatedCluster
-from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.programs.app_cases import (
-    DRAWN_ON_STACK,
-    SLOW_REGRESSION_SEEDS,
+    CodeOnStack,
     app_case,
     with_faults_around_clients,
 )
@@ -28,31 +27,30 @@ from quorker_sim.stories.trace import Trace
 from quorker_transport.systems import refuse_windows
 
 
-class SimulatedApp(SimulatedCode):
-    faults = DRAWN_ON_STACK
-    regression_seeds = SLOW_REGRESSION_SEEDS
-
+class SimulatedApp(CodeOnStack):
     def __init__(self, app: App) -> None:
         refuse_windows("a simulation of an App")
         self._app = app
 
-    def case(self, seed: int, members: int) -> Case:
+    def case(self, seed: int, members: int) -> UsersCase:
         return app_case(seed, members)
 
     def is_gentle(self, seed: int) -> bool:
         """Let a search begin without any fault, because the App must work then."""
         return mix_of(seed) is Mix.NO_FAULT
 
-    def gentle(self, case: Case) -> Case:
+    def gentle(self, case: UsersCase) -> UsersCase:
         return without_faults(case)
 
-    def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+    def with_faults(self, case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
         return with_faults_around_clients(super().with_faults(case, kinds), kinds)
 
-    def prepare(self, case: Case) -> None:
+    def prepare(self, case: UsersCase) -> None:
         refuse_earlier_patch()
 
-    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+    def run(
+        self, case: UsersCase, trace: Trace, parts: Mapping[str, Part]
+    ) -> tuple[RunReport, SimulatedCluster]:
         installation = Installation(
             mains={},
             runs_in="asyncio",
@@ -62,5 +60,5 @@ class SimulatedApp(SimulatedCode):
             workers_on=(),
             allow_real=self.allow_real,
         )
-        run = ProgramRun(case, trace, installation, self._app, parts, self.resolved)
+        run = ProgramRun(case.of(SimulationOnStack), trace, installation, self._app, parts, self.resolved)
         return run.timeline.concluded(run.report_with_services())

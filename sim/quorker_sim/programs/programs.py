@@ -35,7 +35,7 @@ from quorker.isolation.error_rule import ExpectedError, ExpectedErrors, checked_
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.raft.messages import Entry
-from quorker_sim.cases.case import NODES_MAX, Case, by_time
+from quorker_sim.cases.case import NODES_MAX, Case, UsersCase, by_time
 from quorker_sim.cases.fault_rules import CALL_STEPS, STEPS, without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
@@ -62,7 +62,7 @@ from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.tracebacks import traceback_lines
 from quorker_sim.programs.app_cases import (
     DRAWN_ON_STACK,
-    SLOW_REGRESSION_SEEDS,
+    CodeOnStack,
     app_case,
     with_faults_around_clients,
 )
@@ -104,7 +104,7 @@ from quorker_sim.programs.processes.named_programs import (
 )
 from quorker_sim.programs.processes.own_packages import checked_packages, expect_own_module, owning
 from quorker_sim.programs.processes.process import STAYING, ProgramProcess
-from quorker_sim.programs.stack_run import RealRun
+from quorker_sim.programs.stack_run import TimelineRun
 from quorker_sim.programs.standard_library import simulated_library
 from quorker_sim.programs.storage_api.calls import watching_storage
 from quorker_sim.programs.storage_api.drawing import with_call_faults, with_gentle_call_faults
@@ -115,9 +115,8 @@ from quorker_sim.programs.threading.pause_drawing import with_thread_pauses
 from quorker_sim.programs.time.recovery import reset_clocks, tell_wrong_clocks
 from quorker_sim.programs.verdict.before_faults import is_plain
 from quorker_sim.programs.verdict.ending import judge_ending
-from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.faults import Strike
-from quorker_sim.stack_engine.report import report_of_real
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stories.events import ENDS, LOG, NEMESIS, RUN, EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
@@ -139,7 +138,7 @@ RESTART_NS = 10 * SECOND
 SETUP_LINES: Final = 8  # of the story of a setup that fails
 
 
-class Programs(SimulatedCode):
+class Programs(CodeOnStack):
     """Describes ordinary programs for a `Simulation`. They may use asyncio, trio or threads, as
     Django, Flask and FastAPI do.
 
@@ -244,8 +243,6 @@ class Programs(SimulatedCode):
             returns None, the story shows the start of a text, or the size of a binary message.
     """
 
-    faults = DRAWN_ON_STACK
-    regression_seeds = SLOW_REGRESSION_SEEDS
     is_repeated = True
     steps = tuple(
         step for step in STEPS if step not in (Step.AFTER_WRITE, Step.BEFORE_STATEMENT, *CALL_STEPS)
@@ -314,7 +311,7 @@ class Programs(SimulatedCode):
             self.steps = (*self.steps, *CALL_STEPS)
         self.has_outages = app is None
         self.roles = () if app is None else [role for role in SimulatedCode.roles if role not in hosts]
-        self.faults = None if app is not None else self._faults.defaults
+        self.faults = self._faults.defaults if app is None else DRAWN_ON_STACK
 
     def declaring(self, expected_errors: tuple[ExpectedError, ...], allow_real: AllowedReal) -> Self:
         subject = super().declaring(expected_errors, allow_real)
@@ -324,13 +321,19 @@ class Programs(SimulatedCode):
         subject._installation = replace(self._installation, expected_errors=expected, allow_real=allowed)
         return subject
 
-    def case(self, seed: int, members: int) -> Case:
+    def case(self, seed: int, members: int) -> UsersCase:
         case = app_case(seed, len(self._hosts) if self._app is None else members)
         jobs = JobsKnobs(clients=CLIENTS, colocated=0)
         if self._app is not None:
-            return case.changed(
-                jobs=jobs, resets_clocks=True, waits_for_servers=True, counts_calls=True, loses_commits=True
+            subject = replace(
+                case.subject,
+                jobs=jobs,
+                resets_clocks=True,
+                waits_for_servers=True,
+                counts_calls=True,
+                loses_commits=True,
             )
+            return case.with_subject(subject)
         hosts = SimulationOnStack(
             voters=len(self._hosts), jobs=jobs, resets_clocks=True, waits_for_servers=True, loses_commits=True
         )
@@ -348,17 +351,17 @@ class Programs(SimulatedCode):
     def gentle_requests(self, seed: int, most: int) -> int:
         return max(most // 2, min(most, FIRST_REQUESTS)) if mix_of(seed) is Mix.NO_FAULT else most
 
-    def gentle(self, case: Case) -> Case:
+    def gentle(self, case: UsersCase) -> UsersCase:
         case = with_gentle_faults(case, self._faults, self._steps_without_calls)
         return with_thread_pauses(case if self._app is None else with_gentle_call_faults(case), None)
 
-    def undisturbed(self, case: Case) -> Case:
+    def undisturbed(self, case: UsersCase) -> UsersCase:
         return without_faults(case)
 
     def swept_kind(self, seed: int) -> FaultKind | None:
         return swept_kind(seed, has_database=self._has_database)
 
-    def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+    def with_faults(self, case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
         if kinds is not None and not kinds:
             if not case.seed % FAST_EVERY:
                 return without_faults(case)
@@ -379,11 +382,11 @@ class Programs(SimulatedCode):
         faults = self._faults.drawn(case, kinds)
         return with_followers(without_idle_faults(replace(case, plan=by_time((*case.plan, *faults)))))
 
-    def _intensified(self, case: Case, kinds: Sequence[FaultKind] | None, duration_ns: int) -> Case:
+    def _intensified(self, case: UsersCase, kinds: Sequence[FaultKind] | None, duration_ns: int) -> UsersCase:
         case = self._with_step_faults(case, kinds)
         return with_thread_pauses(case if self._app is None else with_call_faults(case, kinds), kinds)
 
-    def _with_step_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+    def _with_step_faults(self, case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
         """Add faults at steps. Even seeds get crashes. Of the others, half have only held
         messages, and half have a quiet period, where no fault may wait."""
         turn = case.seed % QUIET_EVERY
@@ -427,7 +430,7 @@ class Programs(SimulatedCode):
                 f"{fault.kind} cannot strike a program; one of: {', '.join(self._faults.possible)}"
             )
 
-    def prepare(self, case: Case) -> None:
+    def prepare(self, case: UsersCase) -> None:
         if self._app is None and len(case.nodes) != len(self._hosts):
             raise InvalidInput(
                 f"voters: this case has {len(case.nodes)}; set it to {len(self._hosts)}, for the hosts"
@@ -438,8 +441,12 @@ class Programs(SimulatedCode):
         for name, service in self._installation.services.items():
             service.prepare(name, partial(self._run_setup, name), surroundings(self._installation))
 
-    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
-        run = ProgramRun(case, trace, self._installation, self._app, parts, self.resolved)
+    def run(
+        self, case: UsersCase, trace: Trace, parts: Mapping[str, Part]
+    ) -> tuple[RunReport, SimulatedCluster]:
+        run = ProgramRun(
+            case.of(SimulationOnStack), trace, self._installation, self._app, parts, self.resolved
+        )
         run.stack.errors.is_strict = self._has_strict_errors
         run.stack.errors.expected_exits = self._expected_exits
         run.timeline.steps.spared = {self._hosts[number - 1] for number in self.sparing.spared}
@@ -490,7 +497,7 @@ def _refuse_unusable_workers(mains: Mapping[str, Main], app: App | None, workers
         raise InvalidInput(f"workers_on is {workers_on!r}, but there is no App: pass app=... too")
 
 
-class ProgramRun(RealRun):
+class ProgramRun(TimelineRun):
     """Runs one case of programs. Without an App, the run has no members."""
 
     stack: ProgramStack  # pyright: ignore[reportIncompatibleVariableOverride]
@@ -498,7 +505,7 @@ class ProgramRun(RealRun):
 
     def __init__(
         self,
-        case: Case,
+        case: Case[SimulationOnStack],
         trace: Trace,
         installation: Installation,
         app: App | None,
@@ -529,7 +536,7 @@ class ProgramRun(RealRun):
         with ExitStack() as undo:
             for name, service in self.stack.installation.services.items():
                 self.stack.engines[ProcessId(name)] = service.open(undo)
-            report = report_of_real(self)
+            report = self.report()
         self._refuse_jobs_without_workers()
         return report
 

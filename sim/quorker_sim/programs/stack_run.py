@@ -1,6 +1,6 @@
-"""Runs a user's workloads, oracles and faults (the *parts*) on the real stack, in virtual time.
+"""Runs a user's workloads, oracles and faults (the *parts*) on the stack engine, in virtual time.
 
-The real stack runs on trio, and the parts are simpy processes. So one trio task processes the
+The stack engine runs on trio, and the parts are simpy processes. So one trio task processes the
 events of a simpy environment when their time comes on trio's clock.
 """
 
@@ -31,10 +31,10 @@ from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Resolve, Timeline
 from quorker_sim.programs.processes.named_programs import named_function
 from quorker_sim.programs.storage_api.liveness import StorageJobs, is_of_api
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.run import BuildStack, StackRun
 from quorker_sim.stack_engine.run_settings import RunSettings, search_settings
-from quorker_sim.stack_engine.workload import RealWorkload
+from quorker_sim.stack_engine.workload import StackWorkload
 from quorker_sim.stories.events import NOTHING
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SimKernel, when_processed
@@ -53,24 +53,25 @@ class Caller(Protocol):
     def call(self, call: ClientCall, seconds: float, done: Done) -> None: ...
 
 
-class RealRun(StackRun, ABC):
-    """Implements `Stage` on the real stack, and replaces the phases of quorker's own runs by a
+class TimelineRun(StackRun, ABC):
+    """Implements `Stage` on the stack engine, and replaces the phases of quorker's own runs by a
     timeline."""
+
+    starts_cold = False
+    write_failure = "write failed"
 
     def __init__(
         self,
-        case: Case,
+        case: Case[SimulationOnStack],
         trace: Trace,
         parts: Mapping[str, Part],
         resolve: Resolve,
         build: BuildStack,
     ) -> None:
-        if not case.subject.has_production_code:
-            raise InvalidInput("real: an App needs real members, and so do Programs; add real = true")
         # Unlike the simulator's own clock, `MockClock` lets asyncio and threads wake trio before
         # time jumps ahead.
-        self.case = case.of(SimulationOnStack)
-        super().__init__(self.case, trace, MockClock(autojump_threshold=0), build)
+        super().__init__(case, trace, MockClock(autojump_threshold=0), build)
+        self.case = case
         self.kernel = SimKernel()
         self.processes: dict[int, Caller] = {}
         self.ended_jobs: dict[str, tuple[str, str]] = {}  # task and state by id, as jobs leave the store
@@ -81,7 +82,7 @@ class RealRun(StackRun, ABC):
         self._idle = trio.CancelScope()
 
     def settings_of(self, case: Case[OnStack]) -> RunSettings:
-        return replace(search_settings(case), call_seconds=CALL_SECONDS)
+        return replace(search_settings(case), call_seconds=CALL_SECONDS, runs_users_code=True)
 
     @abstractmethod
     def _simulating(self) -> AbstractContextManager[None]:
@@ -143,9 +144,6 @@ class RealRun(StackRun, ABC):
         await self._wait_for_recovery("all faults end")
         self._common_store()
 
-    starts_cold = False
-    write_failure = "write failed"
-
     def is_undisturbed(self) -> bool:
         return not self.world.subject.ops
 
@@ -204,11 +202,11 @@ class RealRun(StackRun, ABC):
         raise Violation("event budget", f"a process never lets time pass at {world.now_ns()} ns")
 
 
-class _AppWorkload(RealWorkload):
+class _AppWorkload(StackWorkload):
     """Runs the user's App in each client process. This workload takes no backups, and has no
     oracles of its own."""
 
-    def __init__(self, run: RealRun) -> None:
+    def __init__(self, run: TimelineRun) -> None:
         self._run = run
         self.storage_jobs = StorageJobs(run.world)
 
@@ -258,8 +256,8 @@ class _AppWorkload(RealWorkload):
 
 
 class _AppHandle(SimulatedCluster):
-    def __init__(self, run: RealRun) -> None:
-        super().__init__(run.world.case, run.kernel, run.world.trace.story)
+    def __init__(self, run: TimelineRun) -> None:
+        super().__init__(run.case, run.kernel, run.world.trace.story)
         self._run = run
 
     @property

@@ -15,5 +15,5 @@ Many trials share one run of a `Simulation`. From the top:
     timetable                the delays of a slow serial trial
     statements, footprints   the steps at the database, and the tables that each may touch
     state, change_log        what a trial has changed, and the way back
-    search, report, excerpt, picture, saved    the results
+    search, report, excerpt, picture    the results
 """

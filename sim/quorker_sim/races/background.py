@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Generator, Iterable
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import simpy
 
@@ -14,8 +14,7 @@ from quorker_sim.races.state import bridges_of
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import MS, SECOND
 
-T = TypeVar("T")
-Script: TypeAlias = Generator[simpy.Event, Any, T]
+type Script[T] = Generator[simpy.Event, Any, T]
 """A part of a simpy process, with its result."""
 POLL_NS: Final = 50 * MS
 PATIENCE_NS: Final = 120 * SECOND

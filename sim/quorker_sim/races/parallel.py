@@ -6,9 +6,11 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import chain, takewhile
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, Protocol, cast
 
 from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_sim.programs.programs import Programs
+from quorker_sim.races.plan import Plan
 from quorker_sim.races.runs import Runs
 from quorker_sim.races.tally import Tally
 from quorker_sim.scenario_files.simulation_files import import_variable
@@ -17,15 +19,23 @@ from quorker_sim.simulation.saved_races import Topic
 from quorker_sim.simulation.seed_runs import Budget, stop_after
 from quorker_sim.world.violation import Violation, error_words
 
-if TYPE_CHECKING:
-    from quorker_sim.races.races import Races
-
 SHARES_PER_JOB: Final = 3  # Each share costs a start of the programs.
 USE_ONE_JOB: Final = "search in one process, with --jobs 1 or jobs=1"
 
 
+class Importable(Protocol):
+    """Describes the `Races` that each process imports by its `reference`."""
+
+    programs: Programs
+    plan: Plan
+    fingerprint: str
+
+    @property
+    def reference(self) -> str: ...
+
+
 def search_in_processes(
-    races: Races, topics: Sequence[Topic], budget: Budget, tally: Tally, on_progress: Callable[[], None]
+    races: Importable, topics: Sequence[Topic], budget: Budget, tally: Tally, on_progress: Callable[[], None]
 ) -> None:
     """Add to `tally` what other processes find. They import `races` one after the other."""
     deadline = time.time() + (budget.seconds or math.inf)
@@ -64,7 +74,7 @@ def _import(reference: str, fingerprint: str) -> str | None:
 
 def _search(reference: str, deadline: float, topics: Sequence[Topic], share: Sequence[Topic]) -> Tally:
     """The first share prints what each call does alone."""
-    races = cast("Races", import_variable(reference))
+    races = cast("Importable", import_variable(reference))
     tally = Tally()
     is_late = stop_after(deadline - time.time())
     shown = [*chain(*topics)] if topics[0] in share else []

@@ -8,7 +8,7 @@ from itertools import chain, islice, pairwise
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, UsersCase
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Step
 from quorker_sim.cases.fields import HOUR_NS
@@ -162,11 +162,11 @@ class Runs:
         ExploringOracle.__name__ = "Races"  # The message of an error shows this name to the user.
         return Simulation(self._programs, ExploringOracle)
 
-    def _case(self, seed: int) -> Case:
+    def _case(self, seed: int) -> UsersCase:
         """Return a fast and healthy world. An App gets one member, which is mostly silent."""
         return Case(
             SimulationOnStack(
-                voters=self._programs.case(seed, 1).subject.voters,
+                voters=self._programs.case(seed, 1).subject.first_nodes,
                 jobs=JobsKnobs(clients=2, colocated=0, ttl_ms=5_000),
                 waits_for_servers=True,
             ),

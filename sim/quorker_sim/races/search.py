@@ -4,21 +4,21 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 from textwrap import wrap
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.harness.summary import WIDTH, count_lines, harmless
+from quorker_sim.races.accept import entry_for
 from quorker_sim.races.early_answers import EARLY_ANSWER
-from quorker_sim.races.plan import title_of
-from quorker_sim.races.report import RaceReport
+from quorker_sim.races.picture import draw_finding
+from quorker_sim.races.plan import Plan, title_of
+from quorker_sim.races.report import document_of, report_lines
 from quorker_sim.races.tally import NAMES_MAX, Finding, Tally
 from quorker_sim.simulation.saved_races import SavedRaces, Topic
+from quorker_sim.stories.pictures.canvas import Picture
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import Violation
-
-if TYPE_CHECKING:
-    from quorker_sim.races.races import Races
 
 SERIAL: Final = "each outcome has a serial order"
 UNSEEN: Final = (
@@ -29,6 +29,61 @@ UNSEEN: Final = (
     "the bodies of responses",
     "effects outside PostgreSQL, such as mails and keys of Redis",
 )
+
+
+class Searcher(Protocol):
+    """Describes the `Races` that has made a search, and can repeat a part of it."""
+
+    plan: Plan
+
+    @property
+    def reference(self) -> str: ...
+
+    def search_topics(self, chosen: Sequence[Topic] | None) -> RaceSearch: ...
+
+
+class RaceReport:
+    """Describes an outcome that no serial order gives, or an answer that comes before its commit.
+    `print` shows the whole report. Other pairs that go wrong at the same statement, and in the same
+    tables or statuses, belong to it too. So do all interruptions of one call."""
+
+    title: str
+    """The calls, such as "redeem & redeem" or "buy interrupted"."""
+    differences: dict[str, str]
+    """A sentence for each table, column or status that differs from the nearest serial outcome."""
+    accept: list[str]
+    """The entries for the `accept` of `Races` that declare this report harmless."""
+
+    def __init__(self, races: Searcher, findings: Sequence[Finding]) -> None:
+        self._races = races
+        self._findings = findings
+        self._topics = tuple(dict.fromkeys(each.topic for each in findings))
+        self.title = title_of(findings[0].topic)
+        self.differences = findings[0].differences
+        entries = (entry_for(each.topic, place) for each in findings for place in each.differences)
+        self.accept = [*dict.fromkeys(entries)]
+
+    def __repr__(self) -> str:
+        return "\n".join(map(harmless, report_lines(self._findings, self.accept)))
+
+    def as_dict(self) -> dict[str, object]:
+        """Return the report as `quorker sim test --output json` prints it."""
+        first, *others = map(document_of, self._findings)
+        return {**first, "same_cause": others, "accept": self.accept}
+
+    def replay(self) -> RaceSearch:
+        """Start the programs anew, and try only the calls of this report."""
+        return self._races.search_topics(self._topics)
+
+    def save(self, path: str | Path) -> None:
+        """Write a file for `Races.check_regression` and `quorker sim replay`."""
+        SavedRaces(self._topics, self._races.reference).write(Path(path))
+
+    def plot(self) -> Picture:
+        """Draw the statements of the calls side by side. This needs matplotlib."""
+        picture = Picture(self.title)
+        draw_finding(picture.figure, self.title, self._findings[0])
+        return picture
 
 
 class RaceSearch:
@@ -52,7 +107,7 @@ class RaceSearch:
     warnings: list[str]
     """Other remarks, such as an entry of `accept` that matches nothing."""
 
-    def __init__(self, races: Races, topics: Sequence[Topic], tally: Tally, *, is_whole: bool) -> None:
+    def __init__(self, races: Searcher, topics: Sequence[Topic], tally: Tally, *, is_whole: bool) -> None:
         self._races = races
         self._tally = tally
         self._findings = sorted(tally.findings, key=lambda each: topics.index(each.topic))

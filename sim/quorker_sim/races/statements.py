@@ -94,7 +94,9 @@ class StatementWatch:
         began_ns = self._began_ns.setdefault(session, world.now_ns())
         rows = blake2b()
         session.on_row = rows.update
-        self._on_step(SqlStep(spot, footprint, line, client.name, name, world.now_ns(), began_ns, event, rows))
+        self._on_step(
+            SqlStep(spot, footprint, line, client.name, name, world.now_ns(), began_ns, event, rows)
+        )
 
     def _follow_statement(self, session: SqlSession) -> tuple[str, Footprint]:
         shape, words = _read("\n".join(dict.fromkeys(call.statement.sql for call in session.calls())))

@@ -6,8 +6,8 @@ from types import FrameType
 from typing import Any, Final
 
 from quorker.client.gateway import LoopGateway, LoopRequest
-from quorker_sim.stack_engine.devices import SECRET
 from quorker_sim.stack_engine.threads import call_in_loop, run_in_thread
+from quorker_sim.stack_engine.world import SECRET
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 

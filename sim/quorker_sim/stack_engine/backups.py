@@ -21,10 +21,10 @@ from quorker_core.member.backup import Backup, open_backup, read_backup
 from quorker_core.member.membership_changes import table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import DATA_DIR, Stack, address_of
 from quorker_sim.stack_engine.workload import BackupContents, TakenBackup
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.randomness import Stream

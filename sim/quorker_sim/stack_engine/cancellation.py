@@ -22,7 +22,7 @@ import trio
 from quorker.client.gateway import async_library
 from quorker_core.errors import Unknown
 from quorker_sim.cluster.cases.lease_situations import Trouble
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.world.kernel import ignore
 
 

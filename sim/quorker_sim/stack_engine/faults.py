@@ -9,15 +9,16 @@ from typing import Any, Final
 
 import trio
 
-from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
+from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
 from quorker_sim.cases.fault_targets import draws_of, links_across, peer_of, unseen
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, describe_fault
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.disks.damage import DAMAGE
-from quorker_sim.stack_engine.devices import Harm, Process
+from quorker_sim.stack_engine.computers import Harm
 from quorker_sim.stack_engine.disk_errors import fail_next
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.repairs import DirectoryCopy, damage_files
 from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
@@ -69,7 +70,7 @@ class Strike:
         await trio.sleep_until(fault.at_ns / SECOND)
         if world.settings.aims_at_writes and any(op.at_ns == fault.at_ns for op in world.subject.ops):
             await self._wait_for_write()
-        if world.subject.disk_trial and any(
+        if world.settings.tests_disks and any(
             each.kind is K.CRASH and each.at_ns + each.for_ns == fault.at_ns for each in world.case.plan
         ):
             await self._wait_for_transfer()
@@ -188,12 +189,12 @@ class Strike:
     def _target(self) -> ProcessId:
         fault = self._fault
         leader = self._stack.leader
-        hosts = self._stack.processes_of_clients
+        of_clients = self._stack.processes_of_clients
         if fault.target is Target.HOLDER:
             holder = self._stack.leases.beliefs.job_holder()
-            return hosts[holder - 1] if holder else ProcessId(NO_HOLDER)
+            return of_clients[holder - 1] if holder else ProcessId(NO_HOLDER)
         if fault.kind in OF_CLIENTS:
-            return hosts[struck_client(fault, self._stack.knobs) - 1]
+            return of_clients[self._world.subject.struck_client(fault) - 1]
         other = self._members[fault.node % len(self._members)]
         if leader is not None and fault.target is Target.LEADER:
             return member_id(leader.node_id)

@@ -15,7 +15,7 @@ from trio.lowlevel import Task
 
 from quorker_sim.cases.faults import DURATION_MAX_NS
 from quorker_sim.cluster.cases.long_work import waiting_ns
-from quorker_sim.stack_engine.devices import StackWorld
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.world.stuck import RUNTIMES
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
@@ -39,7 +39,7 @@ class HangDetector:
 
     def __init__(self, world: StackWorld) -> None:
         chaos_ns = max([world.case.chaos_ns, *(op.at_ns for op in world.subject.ops)])
-        if world.subject.has_users_code:
+        if world.settings.runs_users_code:
             chaos_ns += 2 * DURATION_MAX_NS  # for a long setup, and for long injected faults
         recovery_ns = RECOVERIES * world.case.calm_ns + 2 * waiting_ns(world.case)
         self._deadline = (chaos_ns + recovery_ns) / SECOND + SPARE_SECONDS

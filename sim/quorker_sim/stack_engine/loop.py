@@ -12,8 +12,9 @@ from unittest.mock import patch
 import trio
 from trio.lowlevel import Task
 
-from quorker_sim.stack_engine.devices import Process, StackWorld
 from quorker_sim.stack_engine.hangs import HangDetector, RunAbandoned
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.violation import violation_of
@@ -107,7 +108,7 @@ def _log_and_fail(work: SideWork, error: Exception) -> None:
         return
     # Connections have loggers of their own. In a user's simulation, their errors do not count,
     # because the user's code may have raised them.
-    if work.logger is side_work.log or not process.world.subject.has_users_code:
+    if work.logger is side_work.log or not process.world.settings.runs_users_code:
         process.world.fail(violation_of(error).about(who=process.name))
 
 

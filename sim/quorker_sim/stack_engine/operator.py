@@ -15,9 +15,10 @@ from quorker_core.member.membership_changes import Action, MemberChange, table_i
 from quorker_core.member.restore import CLOCK_ORIGIN_WT, Position
 from quorker_core.timing import CALL_SECONDS
 from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.variants import changes_versions
 from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.stack_engine.backups import restore_cluster, take_backup
-from quorker_sim.stack_engine.devices import SECRET, Computer, Process
+from quorker_sim.stack_engine.computers import Computer
 from quorker_sim.stack_engine.oracles.member_changes import (
     AS_ASKED,
     change_words,
@@ -25,11 +26,13 @@ from quorker_sim.stack_engine.oracles.member_changes import (
     is_made,
     voters_asked_for,
 )
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.repairs import replace_diverged
 from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.stack_engine.stale_backups import check_copied_files, check_stale_backup
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.workload import TakenBackup
+from quorker_sim.stack_engine.world import SECRET
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.phrases import format_members, listed
@@ -61,7 +64,7 @@ class Operator:
         self._undone = 0
         self._has_started = False
         self._has_operation = False  # whether the current work has told of one
-        self._owes_backup = self._world.subject.restores
+        self._owes_backup = self._world.settings.restores
 
     def start(self) -> None:
         self.process = Process(self._world, Computer(client_id(self._stack.knobs.clients + 1)))
@@ -145,7 +148,7 @@ class Operator:
             return f"the leader knows {known}, while the log has {listed(stack.members)}"
         if leader is not None and sorted(leader.replica.raft.conf_state.voters) != voters_asked_for(stack):
             return f"the leader has {format_record(leader.replica.raft.conf_state)}, but the log {format_record(table_in(stack.log.store))}"
-        level = stack.knobs.upgrades_to if self._world.case.changes_versions else stack.knobs.supports
+        level = stack.knobs.upgrades_to if changes_versions(self._world.case) else stack.knobs.supports
         for name in stack.members:
             if stack.computers[name].supports < level:
                 stack.install(name, level)

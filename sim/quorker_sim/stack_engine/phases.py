@@ -28,7 +28,7 @@ class PhasedRun(StackRun):
         if self.world.violation:  # with `keep_going`
             return
         await self._recover("all faults end")
-        if self.world.subject.restores and self._operator.restore(self.world.case.seed):
+        if self.world.settings.restores and self._operator.restore(self.world.case.seed):
             self.world.note("final restore")
             await self._recover("the cluster is restored from a backup")
 

@@ -27,13 +27,13 @@ from quorker_sim.cluster.stories.words import asked_about, asked_to, format_reco
 from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stack_engine.cancellation import CallCancelled, cancellable
-from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.fetches import hold_fetch
 from quorker_sim.stack_engine.oracles.jobs import Checks
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.worker import RESTART_SECONDS, TaskRunner
-from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
+from quorker_sim.stack_engine.workload import BackupContents, StackWorkload, TakenBackup
 from quorker_sim.stories.events import Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.phrases import listed
@@ -46,7 +46,7 @@ from quorker_transport.machine import running_on
 from quorker_transport.member.node import Node
 
 
-class RealClient(EnqueuingClient):
+class StackClient(EnqueuingClient):
     """Implements `Requester` for one client process, so that the process can perform the operations
     of `SimClient`."""
 
@@ -121,7 +121,7 @@ class RealClient(EnqueuingClient):
                 self._tasks.start_soon(counted)
 
     @property
-    def trouble(self) -> str:
+    def hindrance(self) -> str:
         """Return "down" or "frozen" if this client can make no call now, and otherwise ""."""
         if not self.is_running:
             return "down"
@@ -129,8 +129,8 @@ class RealClient(EnqueuingClient):
 
     def perform(self, op: Op, act: Callable[[], None] | None = None) -> None:
         """Perform an operation in the usual way of its kind, or else with `act`."""
-        if self.trouble:
-            self.recorder.skip(op.kind, f"{caller_in(self._process.world.case)} was {self.trouble}")
+        if self.hindrance:
+            self.recorder.skip(op.kind, f"{caller_in(self._process.world.case)} was {self.hindrance}")
             return
         self._process.tell(asked_to(op))
         self.recorder.perform(op.kind, act or partial(self._perform, op))
@@ -261,7 +261,7 @@ class _RealReads(StoreRequests):
     """Sends the reads of operations through the real connection."""
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
-        assert isinstance(self.client, RealClient)
+        assert isinstance(self.client, StackClient)
         record = self.client.recorder.begin_read(name, about)
         self.client.call(partial(self.client.read, name, about, linearizable=linearizable, record=record))
 
@@ -272,16 +272,16 @@ POLL_SECONDS: Final = 0.035
 PATIENCE_MS: Final = 1_000
 
 
-class CommandWorkload(RealWorkload):
-    """Performs the operations of the fast simulator's clients (`SimClient`) on the real stack."""
+class CommandWorkload(StackWorkload):
+    """Performs the operations of the core engine's clients (`SimClient`) on the stack engine."""
 
-    def __init__(self, stack: Stack, kind: type[RealClient] = RealClient) -> None:
+    def __init__(self, stack: Stack, kind: type[StackClient] = StackClient) -> None:
         self._kind = kind
         self._checks = Checks(stack)
         self._story = stack.world.trace.story
         self._computers = [stack.computers[name] for name in stack.processes_of_clients]
-        self.clients: dict[int, RealClient] = {}  # the newest process of each client
-        self._served: set[RealClient] = set()  # the clients that have enqueued a job in this recovery
+        self.clients: dict[int, StackClient] = {}  # the newest process of each client
+        self._served: set[StackClient] = set()  # the clients that have enqueued a job in this recovery
         self._restored: TakenBackup | None = None
         self._case = stack.world.case
 
@@ -289,7 +289,7 @@ class CommandWorkload(RealWorkload):
         self.clients[number] = self.new_client(number, process, cluster)
         await self.clients[number].serve()
 
-    def new_client(self, number: int, process: Process, cluster: Client | Node) -> RealClient:
+    def new_client(self, number: int, process: Process, cluster: Client | Node) -> StackClient:
         return self._kind(number, process, cluster, self._checks)
 
     def perform(self, op: Op) -> None:
@@ -319,10 +319,9 @@ class CommandWorkload(RealWorkload):
         return self._checks.jobs.latest_due_wt
 
     @property
-    def _cleaner(self) -> RealClient:
-        """Return the client that winds the run up. In a deployment, the first one may have ended
-        with its removed member."""
-        return self.clients[len(self._computers) if self._case.subject.callers else 1]
+    def _cleaner(self) -> StackClient:
+        """Return the client that winds the run up."""
+        return self.clients[1]
 
     def missing(self, store: JobStore) -> str:
         if missing := self._owed_to_clients():
@@ -363,7 +362,7 @@ class CommandWorkload(RealWorkload):
                 client.call(partial(self._probe, client))
         return missing
 
-    async def _probe(self, client: RealClient) -> None:
+    async def _probe(self, client: StackClient) -> None:
         if client.declares_tasks:  # jobs may wait for a worker with their task
             client.subscribe()
         order = client.enqueue(SendOp(0, client.id))

@@ -12,12 +12,15 @@ from typing import Final
 
 from quorker_core.disk.identity import IDENT
 from quorker_core.errors import CorruptionError, IdentityMismatch, QuorkerError
-from quorker_sim.world.crash_states import Image
+from quorker_sim.cluster.stories.words import damaged_disk, format_record
 from quorker_sim.disks.damage import FilesAtRest
 from quorker_sim.disks.file_disk import REDUNDANT
-from quorker_sim.stack_engine.devices import Computer, Directory, Harm, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer, Harm
+from quorker_sim.stack_engine.data_directory import Directory
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import ENDS, EventKind
-from quorker_sim.cluster.stories.words import damaged_disk, format_record
+from quorker_sim.world.crash_states import Image
 from quorker_sim.world.violation import Violation
 from quorker_transport.history.sqlite import FILE
 

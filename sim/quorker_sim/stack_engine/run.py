@@ -1,4 +1,4 @@
-"""Starts and ends a run of the real stack, and waits for its recovery."""
+"""Starts and ends a run of the stack engine, and waits for its recovery."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -14,19 +14,22 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.faults import Fault
+from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.long_work import waiting_ns
 from quorker_sim.cluster.cases.subjects import OnStack
+from quorker_sim.cluster.stories.ending import tell_violation
 from quorker_sim.cluster.stories.recordings.replay import replay
 from quorker_sim.oracles.store_invariants import require_invariants
-from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.faults import Strike
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.operator import Operator
+from quorker_sim.stack_engine.run_settings import RunSettings, stretched
 from quorker_sim.stack_engine.stack import RECORDING_MEMBER, Stack
 from quorker_sim.stack_engine.trial_operator import TrialOperator
-from quorker_sim.stack_engine.run_settings import RunSettings, stretched
 from quorker_sim.stack_engine.violation_words import Phrase
+from quorker_sim.stack_engine.world import StackWorld
+from quorker_sim.stories.ending import collection_paused, missed_in
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import listed
@@ -38,7 +41,7 @@ BuildStack: TypeAlias = Callable[[StackWorld, JobsKnobs], Stack]
 
 
 class StackRun(ABC):
-    """Runs one case on the real stack. Call `run` once; `world` then has the verdict."""
+    """Runs one case on the stack engine. Call `report` or `run` once. `world` then has the verdict."""
 
     def __init__(
         self,
@@ -55,6 +58,26 @@ class StackRun(ABC):
 
     @abstractmethod
     def settings_of(self, case: Case[OnStack]) -> RunSettings: ...
+
+    def report(self) -> RunReport:
+        """Run the case through all its phases, and return its report."""
+        with collection_paused():
+            self.run()
+        world = self.world
+        sometimes = dict(sorted(world.sometimes.items()))
+        tell_violation(world.trace.story, world.violation, world.case)
+        return RunReport(
+            case=world.case,
+            digest=world.trace.digest(),
+            violation=world.violation,
+            events=world.trace.events,
+            true_ns=world.run_ns(),
+            committed=self.stack.committed,
+            sometimes=sometimes,
+            missed=missed_in(world.case, world.begun, sometimes),
+            lessons=tuple(world.lessons.found),
+            unchecked=dict(sorted(world.unchecked.items())),
+        )
 
     def run(self) -> None:
         if trio.lowlevel.in_trio_run():

@@ -7,7 +7,7 @@ Until then the process is frozen, what it has sent since the sync is held back, 
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -17,12 +17,13 @@ from quorker_core.errors import CorruptionError
 from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
 from quorker_sim.cluster.stories.facts import facts_of, sectors_of_log
 from quorker_sim.disks.damage import LOG
-from quorker_sim.stack_engine.devices import Computer, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import EventKind, Note
 from quorker_sim.world.crash_states import Image
 from quorker_transport.machine import REAL, running_on
 
-T = TypeVar("T")
 TEARS_MAX: Final = 32  # the states after a crash among which a torn one is chosen
 
 
@@ -82,7 +83,7 @@ class MemberProcess(Process):
         if self.is_dead or not self.is_syncing:
             super().resume()
 
-    async def in_thread(self, call: Callable[[], T]) -> T:
+    async def in_thread[T](self, call: Callable[[], T]) -> T:
         def beside_loop() -> T:
             self._is_beside_loop = True
             try:
@@ -104,7 +105,7 @@ class MemberProcess(Process):
 
     def _block(self) -> None:
         self.blocking_syncs += 1
-        seconds = self.latency(self.world.case.disk) * self.computer.disk_slowness
+        seconds = self.disk_latency() * self.computer.disk_slowness
         self._synced_at = max(self.perf_counter() + seconds, self.computer.stall_ends_at)
         if not self.is_syncing:
             self.is_syncing = True

@@ -27,14 +27,16 @@ from quorker_sim.cluster.cases.deployments.faults import later_workers
 from quorker_sim.cluster.cases.knobs import JobsKnobs, lowest_served
 from quorker_sim.cluster.cases.lease_situations import Trouble
 from quorker_sim.cluster.cases.stack_times import lease_ms_of, member_lease_ms_of
-from quorker_sim.stack_engine.devices import SECRET, Computer, Harm, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer, Harm
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.leases import LeaseChecks
 from quorker_sim.stack_engine.oracles.log import CommittedLog
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.repairs import EMPTY, replace_diverged, restart_refused
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.violation_words import gaps_words
-from quorker_sim.stack_engine.workload import RealWorkload
+from quorker_sim.stack_engine.workload import StackWorkload
+from quorker_sim.stack_engine.world import SECRET, StackWorld
 from quorker_sim.stories.events import REJOINS, EventKind, Note, Trait
 from quorker_sim.stories.names import later_name
 from quorker_sim.world.clock import NodeClock
@@ -80,7 +82,7 @@ class Stack:
     `members` lists the members that the committed log has, in the order of their ids.
     """
 
-    workload: RealWorkload
+    workload: StackWorkload
 
     def __init__(self, world: StackWorld, knobs: JobsKnobs) -> None:
         case = world.case

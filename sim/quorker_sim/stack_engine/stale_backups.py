@@ -19,7 +19,7 @@ from quorker_core.member.restore import first_position
 from quorker_core.raft.messages import Entry
 from quorker_sim.stack_engine import workload
 from quorker_sim.stack_engine.backups import LOST, open_bytes, restore_history
-from quorker_sim.stack_engine.devices import Directory
+from quorker_sim.stack_engine.data_directory import Directory
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.workload import BackupContents
 from quorker_sim.world.phrases import listed

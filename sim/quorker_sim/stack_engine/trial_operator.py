@@ -13,7 +13,6 @@ import trio
 from quorker_core.errors import OperationError
 from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_sim.cluster.cases.operations import Op
-from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.operator import POLL_SECONDS, Operator
 from quorker_sim.stack_engine.oracles.member_changes import (
     AS_ASKED,
@@ -23,6 +22,7 @@ from quorker_sim.stack_engine.oracles.member_changes import (
     voters_asked_for,
 )
 from quorker_sim.stack_engine.stack import address_of
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import Stream

@@ -1,4 +1,4 @@
-"""Builds the parts of violations' messages that several checks of the real stack share."""
+"""Builds the parts of violations' messages that several checks of the stack engine share."""
 
 from collections.abc import Iterable
 from typing import Self, Unpack

@@ -32,10 +32,10 @@ from quorker_sim.cluster.stories.facts import name_in
 from quorker_sim.cluster.stories.holders import fetch_of, lock_on
 from quorker_sim.stack_engine.app_support import Members
 from quorker_sim.stack_engine.cancellation import cancellable
-from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.oracles.jobs import Checks
 from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.stack_engine.prefetch_runs import PrefetchRuns
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.transaction import LeasedJob

@@ -1,4 +1,4 @@
-"""Defines what a run of the real stack needs from its clients and their oracles."""
+"""Defines what a run of the stack engine needs from its clients and their oracles."""
 
 import math
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cluster.cases.operations import Op
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
@@ -34,7 +34,7 @@ class BackupContents(NamedTuple):
     own_after: float = math.inf
 
 
-class RealWorkload:
+class StackWorkload:
     """Performs the operations of a case in client processes, and judges what happens. Each
     method does nothing until a subclass overrides it."""
 

@@ -1,7 +1,5 @@
 """Real members record their inputs. Replaying them gives the same effects and one diagram."""
 
-from __future__ import annotations
-
 import json
 import re
 import time
@@ -24,10 +22,10 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import AppendEntries, Message
 from quorker_core.wire.recording import InputKind, Recording, read_recording
-from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.explain import causal_past
 from quorker_sim.cluster.stories.recordings.replay import replay
 from quorker_sim.cluster.stories.recordings.story import MemberStory, merged, tell
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.explain import causal_past
 from quorker_sim.stories.story import Story
 from quorker_transport.directory.flight_recorder import RecordedReplica, Recorder, start_recorded
 from quorker_transport.member import start as node_start

@@ -1,7 +1,5 @@
 """The recording of a killed member process can be replayed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -9,8 +7,8 @@ import pytest
 
 from quorker_core.wire.recording import read_recording
 from quorker_jepsen_like.processes import ProcessCluster
-from quorker_sim.stories.events import EventKind
 from quorker_sim.cluster.stories.recordings.story import ending_of, merged, tell
+from quorker_sim.stories.events import EventKind
 from quorker_transport.client.client import open_client
 from tests.support.calls import count_up
 

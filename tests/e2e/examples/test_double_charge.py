@@ -14,6 +14,7 @@ from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.world.units import MS
 from tests.sim.programs.planted import count, tally
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -63,5 +64,5 @@ def test_task_reaches_a_host_and_a_host_uses_the_connected_app(runs_in):
     simulation = Simulation(
         with_functions({"tally": lambda: tally(True), "producer": producer}, app=app), Nothing, faults=[]
     )
-    simulation.run(simulation.case(0).changed(custom=(CustomStep(1_000 * MS, "Nothing"),))).check()
+    simulation.run(changed(simulation.case(0), custom=(CustomStep(1_000 * MS, "Nothing"),))).check()
     assert (results, app.is_connected) == ([["one"], ["one", "two"]], False)

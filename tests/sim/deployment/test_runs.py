@@ -164,7 +164,7 @@ def test_work_that_is_stuck_without_a_reason_breaks_liveness(monkeypatch):
     assert (violation.oracle, "a majority is up and connected" in violation.detail) == ("liveness", True)
 
 
-TROUBLES = {
+UNPLANNED = {
     "n2 stops": lambda stack: stack.kill("n2"),
     "c1 is frozen": lambda stack: stack.processes["c1"].freeze(),
     "n1 is cut off from n2": lambda stack: stack.world.cuts.update([(member_id(1), member_id(2))]),
@@ -172,14 +172,14 @@ TROUBLES = {
 }
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
-def test_oracle_rejects_what_no_line_of_the_file_says(trouble, monkeypatch):
+@pytest.mark.parametrize("unplanned", UNPLANNED)
+def test_oracle_rejects_what_no_line_of_the_file_says(unplanned, monkeypatch):
     async def crash(self):
-        TROUBLES[trouble](self._stack)
+        UNPLANNED[unplanned](self._stack)
 
     monkeypatch.setattr(PlannedFault, "crash", crash)
     violation = run(file(at(1, "kill", member=3))).violation
-    assert (violation.oracle, violation.detail.partition(",")[0]) == ("only what the file says", trouble)
+    assert (violation.oracle, violation.detail.partition(",")[0]) == ("only what the file says", unplanned)
 
 
 def test_oracle_rejects_the_operator_of_the_search(monkeypatch):

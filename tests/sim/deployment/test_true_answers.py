@@ -5,15 +5,16 @@ import re
 import pytest
 
 from quorker_sim import run
+from quorker_sim.cluster.files.real_processes import obstacles
+from quorker_sim.cluster.stories.facts import ledger_of
 from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.runner import any_case as runs
-from quorker_sim.cluster.files.real_processes import obstacles
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stack_engine import disk_contents
 from quorker_sim.world.text import fill, lane
+from tests.sim.cluster.files.test_deployments import file
 from tests.sim.deployment.conclusion_checks import checked
 from tests.sim.deployment.test_runs import at
-from tests.sim.cluster.files.test_deployments import file
 
 
 def test_verdict_names_what_was_not_checked(monkeypatch):
@@ -42,7 +43,7 @@ def test_verdict_names_what_was_not_checked(monkeypatch):
     ],
 )
 def test_only_workers_have_the_lease_of_the_file(cluster, leases_ms):
-    sessions = run(file(at(1, "write"), lease="1m", **cluster)).story.ledger.sessions
+    sessions = ledger_of(run(file(at(1, "write"), lease="1m", **cluster)).story).sessions
     assert {each.name: each.ttl_ms for each in sessions.values()} == leases_ms
 
 

@@ -5,6 +5,7 @@ import warnings
 from quorker_sim import Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 
@@ -20,7 +21,7 @@ def run_script(script, hosts=None, *, seed=0, **options):
             yield from script(self.cluster, client)
 
     simulation = Simulation(with_functions(hosts or {"server": idle}, **options), Script, faults=[])
-    return simulation.run(simulation.case(seed).changed(custom=(CustomStep(100 * MS, "Script"),)))
+    return simulation.run(changed(simulation.case(seed), custom=(CustomStep(100 * MS, "Script"),)))
 
 
 def run_call(function, hosts=None, **options):

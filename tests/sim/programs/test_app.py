@@ -1,7 +1,5 @@
 """A user's App runs on simulated real members, with tasks of every kind."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3
@@ -19,6 +17,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, ExactlyOnce, Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 
@@ -81,7 +80,7 @@ def with_steps(simulation, *steps):
     case = simulation.case(0)
     custom = tuple(CustomStep(at_ms * MS, name) for at_ms, name in steps)
     return simulation.run(
-        case.changed(jobs=replace(case.subject.jobs, colocated=0), chaos_ns=1_500 * MS, custom=custom)
+        changed(case, jobs=replace(case.subject.jobs, colocated=0), chaos_ns=1_500 * MS, custom=custom)
     )
 
 
@@ -159,7 +158,7 @@ def run_script(app, script, colocated=0, clients=1, **options):
     simulation = Simulation(app, Script, faults=[], **options)
     case = simulation.case(0)
     jobs = replace(case.subject.jobs, clients=clients, colocated=colocated)
-    return simulation.run(case.changed(jobs=jobs, custom=(CustomStep(100 * MS, "Script"),)))
+    return simulation.run(changed(case, jobs=jobs, custom=(CustomStep(100 * MS, "Script"),)))
 
 
 @IN_MEMBER

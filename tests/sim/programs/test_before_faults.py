@@ -13,6 +13,7 @@ from quorker_sim import Simulation, Violation, Workload
 from quorker_sim.cases.devices import ClockKnobs, NetworkKnobs
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -54,7 +55,7 @@ class Gets(Workload):
 def run_of(hosts, workload=Gets, *, changes=(), **options):
     """Make one request, 100 ms after the setup."""
     simulation = Simulation(with_functions(hosts, **options), workload, faults=[])
-    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, workload.__name__),), **dict(changes))
+    case = changed(simulation.case(0), custom=(CustomStep(100 * MS, workload.__name__),), **dict(changes))
     return simulation.run(case)
 
 

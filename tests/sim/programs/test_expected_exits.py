@@ -11,6 +11,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -57,7 +58,7 @@ def run_of(*words, main=serve, after_fault=False, **options):
                 yield self.cluster.sleep(300)
 
     simulation = Simulation(with_functions({"web": main}, **options), Script, faults=[])
-    return simulation.run(simulation.case(0).changed(custom=(CustomStep(500 * MS, "Script", 1),)))
+    return simulation.run(changed(simulation.case(0), custom=(CustomStep(500 * MS, "Script", 1),)))
 
 
 def test_declared_class_excuses_the_log_but_not_the_exit():

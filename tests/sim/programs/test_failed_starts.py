@@ -17,6 +17,7 @@ from quorker_sim import Postgres, Programs, Simulation, SimulationRun, Violation
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS, SECOND
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 
@@ -172,7 +173,8 @@ def test_failure_before_the_first_request_is_saved_without_shrinking(monkeypatch
 )
 def test_failure_after_a_request_or_a_fault_is_shrunk(request_ms, fault_ms, is_early):
     late = Simulation(with_functions({"web": partial(breaks, 0.5), "other": worker}), Visits, faults=[])
-    case = late.case(0).changed(
+    case = changed(
+        late.case(0),
         custom=tuple(CustomStep(ms * MS, "Visits") for ms in request_ms),
         plan=tuple(Fault(ms * MS, FaultKind.PAUSE, 10 * MS, host="other") for ms in fault_ms),
     )

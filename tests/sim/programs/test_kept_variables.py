@@ -11,6 +11,7 @@ from quorker import InvalidInput
 from quorker_sim import Programs, Redis, Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 
 COUNTING = """
 import socket
@@ -48,7 +49,7 @@ def numbers_around_a_crash(programs, take):
             yield client.call(take)
 
     simulation = Simulation(programs, Takes, faults=[])
-    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, "Takes"),))
+    case = changed(simulation.case(0), custom=(CustomStep(100 * MS, "Takes"),))
     return [call.value for call in simulation.run(case).check().history]
 
 

@@ -10,6 +10,7 @@ import pytest
 from quorker_sim import Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -71,7 +72,7 @@ def run_of(hosts, before=(ask,), after=(ask,), wait_seconds=None, **options):
                 yield client.call(function, timeout_ms=300)
 
     simulation = Simulation(with_functions(hosts, **options), Script, faults=[], wait_seconds=wait_seconds)
-    return simulation.run(simulation.case(0).changed(custom=(CustomStep(100 * MS, "Script", 1),)))
+    return simulation.run(changed(simulation.case(0), custom=(CustomStep(100 * MS, "Script", 1),)))
 
 
 def stalling(seconds):

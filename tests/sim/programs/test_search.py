@@ -19,6 +19,7 @@ from tests.sim.programs import two_phase_commit
 from tests.sim.programs.campaign import digests, digests_elsewhere
 from tests.sim.programs.planted import BUGS, FIXED, Writes, count, tallies, tally
 from tests.sim.programs.running import idle, run_script
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 NEED_CALLS = ("client-cancel", "hold", "thread-pause")
@@ -72,7 +73,7 @@ def test_each_kind_of_fault_strikes_programs():
         plan = (
             Fault(200 * MS, kind, 100 * MS, node=2, amount=amount, peer=int(kind in OF_PAIRS), host=host),
         )
-        run = simulation.run(case.changed(chaos_ns=400 * MS, custom=(), plan=plan)).check()
+        run = simulation.run(changed(case, chaos_ns=400 * MS, custom=(), plan=plan)).check()
         assert run.report.sometimes.get(f"fault {kind}", 0) == (kind not in NEED_CALLS)
 
 

@@ -16,6 +16,7 @@ import trio
 from quorker_sim import NotTested, Programs, Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -115,7 +116,7 @@ def run_of(hosts, *, during=(), after=("/order",), function=post, wait_seconds=N
                 yield client.call(function, target)
 
     simulation = Simulation(with_functions(hosts, **options), Script, faults=[], wait_seconds=wait_seconds)
-    return simulation.run(simulation.case(0).changed(custom=(CustomStep(100 * MS, "Script", 1),)))
+    return simulation.run(changed(simulation.case(0), custom=(CustomStep(100 * MS, "Script", 1),)))
 
 
 @pytest.mark.parametrize("function", [post, post_and_raise, post_async, post_and_go_on])

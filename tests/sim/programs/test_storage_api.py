@@ -18,6 +18,7 @@ from quorker_sim.stories.explain import explain
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.hangfire_api.records import Invocation, LeaseLost, State
 from quorker_transport.hangfire_api.storage import StorageConnection
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -80,7 +81,7 @@ def run(server, request=submit, plan=(), **changes):
         "calm_ns": 4 * SECOND,
         **changes,
     }
-    return simulation.run_with_story(simulation.case(0).changed(plan=plan, **changes))
+    return simulation.run_with_story(changed(simulation.case(0), plan=plan, **changes))
 
 
 def at(step, nth, kind=FaultKind.CRASH, ms=10):
@@ -134,7 +135,7 @@ def test_lines_about_the_job_of_a_failed_check_are_marked_and_name_it_like_the_v
 
     programs = with_functions({"server": partial(with_storage, serve)}, app=app, runs_in="trio")
     simulation = Simulation(programs, Blaming, faults=[])
-    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, "Blaming"),), chaos_ns=SECOND)
+    case = changed(simulation.case(0), custom=(CustomStep(100 * MS, "Blaming"),), chaos_ns=SECOND)
     failure = simulation.run_with_story(case)
     job = failure.violation.detail.split()[0]
     for story in (failure.outline(), failure.outline(full=True)):

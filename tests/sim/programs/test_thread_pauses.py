@@ -15,6 +15,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.threading.switch_points import SwitchPoints
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("error::quorker_sim.SimulationWarning")]
@@ -249,7 +250,7 @@ def with_pause(simulation, *, nth=1, ms=300, function="", gap_ms=100):
     """Return a case with two requests of one client, and one pause."""
     pause = Fault(100 * MS, FaultKind.THREAD_PAUSE, ms * MS, Target.ALL, nth=nth, function=function)
     requests = CustomStep(100 * MS, "Numbers"), CustomStep((100 + gap_ms) * MS, "Numbers")
-    return simulation.case(0).changed(custom=requests, plan=(pause,))
+    return changed(simulation.case(0), custom=requests, plan=(pause,))
 
 
 def pauses_of(run):
@@ -362,7 +363,7 @@ def test_crash_ends_a_paused_thread():
     simulation = shop("take")
     case = with_pause(simulation, function="successor", ms=900, gap_ms=500)
     crash = Fault(200 * MS, FaultKind.CRASH, 10 * MS, host="web")
-    run = simulation.run(case.changed(plan=(*case.plan, crash))).check()
+    run = simulation.run(changed(case, plan=(*case.plan, crash))).check()
     assert ([bool(call.ok and call.value) for call in run.history], pauses_of(run)) == ([False, True], 1)
     assert "goes on" not in run.outline()
 
@@ -441,7 +442,7 @@ def test_bad_input_is_refused():
         shop("take", free_threaded="yes")
     simulation = shop("take")
     with pytest.raises(InvalidInput, match="function: only thread-pause has one; leave it out"):
-        simulation.run(simulation.case(0).changed(plan=(Fault(0, FaultKind.CRASH, MS, function="take"),)))
+        simulation.run(changed(simulation.case(0), plan=(Fault(0, FaultKind.CRASH, MS, function="take"),)))
 
 
 WITH_TOOL = """

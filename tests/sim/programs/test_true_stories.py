@@ -18,6 +18,7 @@ from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.stories.events import EventKind
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import Idle, run_call, run_script
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -61,7 +62,7 @@ def test_crash_is_told_when_it_strikes_and_with_the_time_that_remains(kind):
             yield over
 
     simulation = Simulation(app, Script, faults=[])
-    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, "Script"),))
+    case = changed(simulation.case(0), custom=(CustomStep(100 * MS, "Script"),))
     events = simulation.run_with_story(case).check().story.events
     (start,) = (each for each in events if each.kind is EventKind.FAULT)
     (end,) = (each for each in events if each.kind is EventKind.FAULT_END)

@@ -15,6 +15,7 @@ from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.disk.sqlite_syncs import UnsyncedCommits
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -62,7 +63,7 @@ def after_fault(write, seed, fault="crash", **changes):
             yield self.cluster.inject(fault, "server", ms=100) & self.cluster.sleep(300)
 
     simulation = Simulation(with_functions({"server": main}), Script, faults=[])
-    case = simulation.case(seed).changed(custom=(CustomStep(100 * MS, "Script"),), plan=(), **changes)
+    case = changed(simulation.case(seed), custom=(CustomStep(100 * MS, "Script"),), plan=(), **changes)
     run = simulation.run(case).check()
     return found[0], run
 

@@ -22,6 +22,7 @@ from quorker_sim import Simulation, Workload
 from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import idle
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 
 
@@ -38,7 +39,7 @@ def run(request):
         simulation = Simulation(target, Call, faults=[], **options)
         case = simulation.case(0)
         jobs = replace(case.subject.jobs, colocated=int(request.param == "App in a member"))
-        return simulation.run(case.changed(jobs=jobs, custom=(CustomStep(100 * MS, "Call"),)))
+        return simulation.run(changed(case, jobs=jobs, custom=(CustomStep(100 * MS, "Call"),)))
 
     return run
 

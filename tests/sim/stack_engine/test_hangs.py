@@ -1,4 +1,4 @@
-"""A run of the real stack that cannot end becomes a violation, and Ctrl-C ends any run."""
+"""A run of the stack engine that cannot end becomes a violation, and Ctrl-C ends any run."""
 
 import signal
 import subprocess
@@ -14,16 +14,17 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stack_engine import hangs
-from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.stack_engine.plain_commands import CommandWorkload
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.guarantees import seed_campaign
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.machine import this_machine
 from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.side_work import SideWork
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 
@@ -97,7 +98,7 @@ def test_single_error_in_a_connection_is_a_violation_although_it_reconnects(monk
         raise KeyError("a rare bug")
 
     monkeypatch.setattr(RequestHandler, method, fail_once)
-    violation = run_case(CASE.changed(voters=3)).violation
+    violation = run_case(changed(CASE, voters=3)).violation
     assert violation.oracle == "exception"
     assert "a rare bug" in violation.detail
 
@@ -106,7 +107,7 @@ IGNORES_CANCELLATION = """
 import trio
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
-from quorker_sim.stack_engine.devices import StackWorld
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stories.trace import Trace
 
@@ -194,6 +195,6 @@ def test_command_that_is_shielded_from_cancellation_fails_when_its_process_is_ki
 
     monkeypatch.setattr(CommandWorkload, "serve", serve)
     monkeypatch.setattr(PhasedRun, "_phases", phases)
-    case = CASE.changed(voters=3, jobs=JobsKnobs(clients=1, colocated=colocated))
+    case = changed(CASE, voters=3, jobs=JobsKnobs(clients=1, colocated=colocated))
     assert run_case(case).violation is None
     assert outcomes == [Unknown if ends_ms else NotApplied]

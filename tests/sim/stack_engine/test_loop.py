@@ -1,4 +1,4 @@
-"""The clock of the real stack advances only when nothing is left to run."""
+"""The clock of the stack engine advances only when nothing is left to run."""
 
 import pytest
 import trio

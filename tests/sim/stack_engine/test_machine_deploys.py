@@ -24,9 +24,11 @@ from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.backups import open_bytes
-from quorker_sim.stack_engine.devices import SECRET, Computer, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
+from quorker_sim.stack_engine.world import SECRET, StackWorld
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import client_id, member_id
 from quorker_transport.client.client import open_client

@@ -17,8 +17,9 @@ from quorker_sim.workloads.trials import waits as wait_trials
 from quorker_sim.world.process_ids import client_id
 from quorker_transport.fetch_waits import FetchWaits
 from quorker_transport.lock_waits import LockWaits
-from tests.sim.deployment.test_runs import at
 from tests.sim.cluster.files.test_deployments import case_of, file
+from tests.sim.deployment.test_runs import at
+from tests.support.changed_cases import changed
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow
@@ -81,7 +82,7 @@ def test_lost_grant_of_a_lock_is_noticed_unless_a_timer_repairs_it(monkeypatch):
     case = case_of(*lines, members=1, workers=2, lease="1m")
     assert run_case(case).violation is None
     ops = tuple(replace(op, wait_for_ms=40_000) for op in case.subject.ops)
-    search = wait_trials.replaced_connections(0).changed(plan=(), ops=ops)
+    search = changed(wait_trials.replaced_connections(0), plan=(), ops=ops)
     assert "c2 waits for the lock" in str(run_case(search).violation)
 
 

@@ -6,7 +6,9 @@ from trio.testing import MockClock
 
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
-from quorker_sim.stack_engine.devices import Computer, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import client_id, member_id
 
@@ -19,7 +21,10 @@ async def hears(socket):
 
 @pytest.mark.parametrize("sends_during_outage", [False, True])
 def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
-    world, server = StackWorld(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer(member_id(1))
+    world, server = (
+        StackWorld(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)),
+        Computer(member_id(1)),
+    )
 
     async def main():
         first, client = Process(world, server), Process(world, Computer(client_id(1)))

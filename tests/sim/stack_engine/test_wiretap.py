@@ -1,7 +1,5 @@
 """The bytes of a simulated connection are described as messages, however they are cut."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.new_job import JobGrant

@@ -14,9 +14,12 @@ import trio
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, NewJob
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import JobsOnStack
-from quorker_sim.stack_engine.devices import SECRET, Computer, Directory, Process, Site
+from quorker_sim.stack_engine.computers import Computer
+from quorker_sim.stack_engine.data_directory import Directory
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
+from quorker_sim.stack_engine.world import SECRET, StackWorld
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import client_id, member_id
 from quorker_transport.client.client import open_client
@@ -60,11 +63,11 @@ def run(monkeypatch):
     monkeypatch.setattr(Directory, "fdatasync", counted)
 
     def run(count, main):
-        site, nodes = Site(Case(JobsOnStack()), Trace(), JumpingClock()), []
+        world, nodes = StackWorld(Case(JobsOnStack()), Trace(), JumpingClock()), []
         members = {node: address_of(node) for node in range(1, count + 1)}
 
         async def member(node):
-            process = Process(site, Computer(member_id(node)))
+            process = Process(world, Computer(member_id(node)))
             config = NodeConfig(
                 data_dir=DATA_DIR, node_id=node, listen=members[node], members=members, secret=SECRET,
                 unix_socket=False, segment_bytes=1 << 18, reserve_bytes=0, history_database=process.history,
@@ -76,21 +79,21 @@ def run(monkeypatch):
 
         @asynccontextmanager
         async def connect(node):
-            with running_on(Process(site, Computer(client_id(node.node_id))).machine):
+            with running_on(Process(world, Computer(client_id(node.node_id))).machine):
                 async with open_client([node.address], secret=SECRET, name=f"c{node.node_id}") as client:
                     yield client
 
         async def everything():
             trio.lowlevel.add_instrument(counts)
-            async with trio.open_nursery() as site.nursery:
+            async with trio.open_nursery() as world.nursery:
                 for node in members:
-                    site.nursery.start_soon(member, node)
+                    world.nursery.start_soon(member, node)
                 await trio.sleep(5)
                 await main(sorted(nodes, key=lambda node: not node.is_leader), connect, counts)
-                site.nursery.cancel_scope.cancel()
+                world.nursery.cancel_scope.cancel()
 
-        with site.scratch_directory():
-            run_loop(site, everything)
+        with world.scratch_directory():
+            run_loop(world, everything)
 
     return run
 

@@ -37,7 +37,7 @@ def surroundings(usual: Installation) -> dict[str, object]:
     return {"the hosts with Redis": caches, **{f"`{name}`": getattr(usual, name) for name in options}}
 
 
-def setup_case(installation: Installation) -> Case:
+def setup_case(installation: Installation) -> Case[SimulationOnStack]:
     return Case(
         SimulationOnStack(voters=len(installation.mains), jobs=JobsKnobs(clients=1, colocated=0)),
         SEED,

@@ -229,11 +229,8 @@ def refusing_real_changes(note: Callable[[Effect], object]) -> Generator[None]:
         note(effect)
         raise ChangeRefused(effect)
 
-    token = _on_change.set(end)
-    try:
+    with _on_change.set(end):
         yield
-    finally:
-        _on_change.reset(token)
 
 
 def allow_real_changes() -> None:

@@ -22,7 +22,7 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import cached_property, lru_cache, partial, partialmethod, wraps
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
@@ -43,7 +43,6 @@ from quorker_sim.world.text import Tag, tagged
 from quorker_sim.world.units import SECOND
 from quorker_transport.machine import REAL, running_on
 
-T = TypeVar("T")
 ARGUMENTS: Final = (
     "timeout", "detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri",
 )  # fmt: skip
@@ -301,7 +300,7 @@ class _Connection(sqlite3.Connection):
                 "SQLite objects created in a thread can only be used in that same thread"
             )
 
-    def perform(self, sql: str, call: Callable[[], T], *, is_script: bool = False) -> T:
+    def perform[T](self, sql: str, call: Callable[[], T], *, is_script: bool = False) -> T:
         """Make the call that executes `sql`."""
         if not hasattr(self, "_process"):
             self._has_set_syncs |= bool(SETTING_SYNCS.search(sql))
@@ -337,7 +336,7 @@ class _Connection(sqlite3.Connection):
         with self._tracing(None):
             sqlite3.Cursor(self).executescript("begin exclusive; commit")
 
-    def _watched(self, sql: str, call: Callable[[], T], is_script: bool) -> T:
+    def _watched[T](self, sql: str, call: Callable[[], T], is_script: bool) -> T:
         """Make the call, and find out what it has left unsynced."""
         if (unsynced := self._unsynced) is None:
             return call()
@@ -383,7 +382,7 @@ class _Connection(sqlite3.Connection):
                 raise sqlite3.OperationalError("disk I/O error") from error
         self._require_use()
 
-    def _repeat_while_busy(self, call: Callable[[], T], *, may_wait: bool) -> T:
+    def _repeat_while_busy[T](self, call: Callable[[], T], *, may_wait: bool) -> T:
         world = self._process.world
         results = list[T]()
         deadline = world.seconds() + duration_of(self._busy_seconds)

@@ -30,7 +30,9 @@ def simulated_removal() -> Generator[None]:
 
 def _next_name(*_: object) -> str:
     process = here()
-    drawn = key(process.world.case.seed, "tempfile", process.name, process.start_number, next(process.numbers))
+    drawn = key(
+        process.world.case.seed, "tempfile", process.name, process.start_number, next(process.numbers)
+    )
     return f"{drawn:08x}"[-8:]
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.case import UsersCase, by_time, with_custom
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.generators.on_stack import disturbs_clients, draw_fault
@@ -46,7 +46,7 @@ class FaultDrawing:
         self.possible = OF_ONE_HOST if is_beside_app else kinds_on(On.PROGRAMS)
         self.defaults = tuple(kind for kind in (*DRAWN, *OF_NETWORK_CLIENTS, K.HOLD) if kind in self.possible)
 
-    def drawn(self, case: Case, kinds: Sequence[FaultKind] | None) -> list[Fault]:
+    def drawn(self, case: UsersCase, kinds: Sequence[FaultKind] | None) -> list[Fault]:
         """Return the faults of a case. `kinds` is None for the default kinds."""
         if kinds is None:
             usual = [kind for kind in DRAWN if kind in self.possible]
@@ -55,7 +55,7 @@ class FaultDrawing:
         cancels = draw_cancels(case) if K.CLIENT_CANCEL in usable else ()
         return [*self._draw_faults(case, usable), *cancels] if usable else []
 
-    def _draw_for_clients(self, case: Case) -> Iterator[Fault]:
+    def _draw_for_clients(self, case: UsersCase) -> Iterator[Fault]:
         """Yield each of `OF_NETWORK_CLIENTS` in half of the seeds that disturb clients. The even
         ones all get cancellations, because the bugs of pools need one at an exact moment."""
         if not disturbs_clients(case):
@@ -67,7 +67,7 @@ class FaultDrawing:
             if not draw.below(2) and kind in self.possible:
                 yield from self._with_targets(draw, [draw_fault(draw, case, [kind])])
 
-    def _draw_faults(self, case: Case, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
+    def _draw_faults(self, case: UsersCase, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
         """Return faults of hosts. Some strike while a request is under way, which faults at random
         times seldom do."""
         draw = Stream(case.seed, "faults of hosts")
@@ -95,7 +95,7 @@ class FaultDrawing:
                 yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)
 
 
-def draw_cancels(case: Case) -> Iterator[Fault]:
+def draw_cancels(case: UsersCase) -> Iterator[Fault]:
     """Yield cancellations that begin just before a request. Most are so short that they strike only
     its first call, so that each one can be shrunk away by itself. They aim at no more than half of
     the requests, because only calls that complete can show what a fault has done."""
@@ -107,7 +107,7 @@ def draw_cancels(case: Case) -> Iterator[Fault]:
         yield Fault(max(0, step.at_ns - LEAD_NS), K.CLIENT_CANCEL, for_ns, amount=moment, client=step.client)
 
 
-def with_followers(case: Case) -> Case:
+def with_followers(case: UsersCase) -> UsersCase:
     """Move other requests close behind the cancelled ones, on the same client. What a
     cancellation leaves in a pool often harms only a call that comes at once."""
     draw = Stream(case.seed, "followers")
@@ -119,4 +119,4 @@ def with_followers(case: Case) -> Case:
         delay_ns = 2 * LEAD_NS + draw.log_uniform(1, 2 * HOPS[-1]) * case.network.median_ns
         at_ns = min(case.chaos_ns, fault.at_ns + delay_ns)
         steps[number] = replace(steps[number], at_ns=at_ns, client=fault.client or steps[number].client)
-    return case.changed(custom=by_time(steps))
+    return with_custom(case, by_time(steps))

@@ -15,9 +15,10 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import Final
 
-from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.case import UsersCase, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.faults import FaultKind, Step
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.durations import QUIET_EVERY
 from quorker_sim.harness.step_drawing import (
     at_steps,
@@ -97,22 +98,23 @@ def swept_kind(seed: int, *, has_database: bool) -> FaultKind | None:
             return None
 
 
-def without_faults(case: Case) -> Case:
+def without_faults(case: UsersCase) -> UsersCase:
     """Return the case in a healthy world, in most seeds with overlapping requests."""
     median_ns = Stream(case.seed, "fast network").between(*FAST_NS)
     network = replace(case.network, median_ns=median_ns)
-    case = case.changed(network=network, clocks=(), plan=(), traps=())
+    case = replace(case, network=network, clocks=(), plan=(), traps=())
     return in_bursts(case, GAPS, BURSTS[case.seed % len(BURSTS)])
 
 
-def with_slow_and_fast_periods(case: Case) -> Case:
+def with_slow_and_fast_periods(case: UsersCase) -> UsersCase:
     """Return the case with a network for programs that use a service. Some of their bugs need late
     messages, but a call with hundreds of round trips must still end within a second."""
     median_ns = Stream(case.seed, "slow network").log_uniform(*SLOW_NS)
-    return case.changed(network=replace(case.network, median_ns=median_ns), fast_periods=True)
+    subject = replace(case.of(SimulationOnStack).subject, fast_periods=True)
+    return replace(case, subject=subject, network=replace(case.network, median_ns=median_ns))
 
 
-def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:
+def with_gentle_faults(case: UsersCase, faults: FaultDrawing, steps: Sequence[Step]) -> UsersCase:
     """Return the case of a seed that is not harsh. `steps` are those that its programs can take."""
     clocks = case.clocks
     case = without_faults(case)

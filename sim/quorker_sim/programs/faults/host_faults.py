@@ -13,8 +13,8 @@ from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.programs.network.sockets import UNNAMED
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
-from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stack_engine.faults import Strike
+from quorker_sim.stack_engine.tcp import Socket
 from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND

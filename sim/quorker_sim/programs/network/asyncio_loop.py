@@ -23,7 +23,7 @@ from functools import partial
 from itertools import takewhile
 from random import Random
 from traceback import walk_stack
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import trio
 
@@ -46,7 +46,6 @@ from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
 from quorker_transport.machine import running_on
 
-T = TypeVar("T")
 RESOLUTION_SECONDS: Final = 1e-6
 JITTER_SECONDS: Final = 1e-8  # orders timers, and is too small to change when they are due
 ITERATIONS_PER_TURN: Final = 20
@@ -221,7 +220,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
                 if (coroutine := task.get_coro()) is not None:
                     coroutine.close()
 
-    async def run(self, start: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, start: Callable[[], Awaitable[T]]) -> T:
         """From trio, await `start()` in a task of this loop."""
 
         async def main() -> T:

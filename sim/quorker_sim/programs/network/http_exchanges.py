@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 
 START: Final = re.compile(rb"([A-Z]{3,20} [!-~]+) HTTP/1\.[01]\r\n|HTTP/1\.[01] (\d{3}[ -~]*)\r\n")
 

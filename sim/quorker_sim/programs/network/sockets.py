@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias
 
 import trio
 
@@ -36,11 +36,11 @@ from quorker_sim.programs.processes.process import (
 from quorker_sim.programs.threading.switching import die
 from quorker_sim.programs.time.standstill import POLLS
 from quorker_sim.programs.time.timeouts import seconds_to_timeout
-from quorker_sim.stack_engine.devices import RETRANSMIT_SECONDS
+from quorker_sim.stack_engine.tcp import RETRANSMIT_SECONDS
+from quorker_sim.stack_engine.tcp_latency import packet_seconds
 from quorker_sim.stack_engine.threads import has_turn, in_loop
 from quorker_sim.stories.events import EventKind
 
-T = TypeVar("T")
 Address: TypeAlias = tuple[str, int]
 ANY = "0.0.0.0"
 LOOPBACK = "127.0.0.1"
@@ -334,7 +334,7 @@ class ProgramSocket(socket.socket):
         deadline = process.world.seconds() + seconds
         process.contacted.add(name)
         process.errors.incidents.on_dialed(name, port, process.world.now_ns())
-        await trio.sleep(process.network_latency())
+        await trio.sleep(packet_seconds(process.world, process.draw))
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
         if process.wait_for_server is not None:
@@ -422,7 +422,7 @@ class ProgramSocket(socket.socket):
         while not self.events() & event:
             await self.process.sleep_until(self.next_change())
 
-    def _perform(self, what: str, event: int, call: Callable[[], T], flags: int = 0) -> T:
+    def _perform[T](self, what: str, event: int, call: Callable[[], T], flags: int = 0) -> T:
         if unknown := flags & ~KNOWN_FLAGS:
             name = socket.MsgFlag(unknown).name or unknown
             refuse(f"passes {name} to {what}, which is not simulated,", "leave that flag out")

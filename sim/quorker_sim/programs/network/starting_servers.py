@@ -6,17 +6,15 @@ port, and a host to which no client connects delays nothing.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.handles import SimulatedCluster
+from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.programs.verdict.before_faults import START_SECONDS
 from quorker_sim.stories.events import EventKind
-
-if TYPE_CHECKING:
-    from quorker_sim.programs.processes.process import ProgramProcess
 
 POLL_SECONDS: Final = 0.01
 

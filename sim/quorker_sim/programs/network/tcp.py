@@ -1,5 +1,6 @@
 """Adds to a simulated connection what ordinary programs notice of TCP: half-close, resets,
-back-pressure and keepalive. No call blocks.
+back-pressure and keepalive. No call blocks. The latency of its packets is in
+`stack_engine.tcp_latency`.
 
 As on Linux, a broken connection reports its error to one call. After that, a read finds the end of
 the stream, and a write finds a broken pipe.
@@ -23,7 +24,8 @@ from quorker_sim.programs.network.http_story import HttpStory
 from quorker_sim.programs.network.message_words import MessageWords, shown
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.programs.threading.switching import is_collecting
-from quorker_sim.stack_engine.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
+from quorker_sim.stack_engine.tcp import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
+from quorker_sim.stack_engine.tcp_latency import packet_seconds
 from quorker_sim.stack_engine.threads import in_loop
 from quorker_sim.stories.events import EventKind, Message
 from quorker_sim.stories.trace import What
@@ -141,7 +143,7 @@ class Connection(Socket):
         other = self.other
         if other.is_closed and other._unread and self._reset_at == math.inf and not other._is_half_open:
             sent_at = min(self._sent_in_vain_at, self._world.seconds())
-            self._reset_at = sent_at + 2 * self.process.network_latency()
+            self._reset_at = sent_at + 2 * packet_seconds(self._world, self.process.draw)
         return self.is_broken or other._unread < WINDOW_BYTES
 
     def next_change(self) -> float:

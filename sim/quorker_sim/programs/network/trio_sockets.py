@@ -5,15 +5,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import trio
 
 from quorker_sim.programs.network.datagrams import class_for
 from quorker_sim.programs.network.sockets import ProgramSocket
 from quorker_sim.programs.network.tcp import error_of
-
-T = TypeVar("T")
 
 
 class TrioSockets(trio.abc.SocketFactory):
@@ -96,7 +94,7 @@ class TrioSocket(trio.socket.SocketType):
     async def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         return await self._perform(EVENT_READ, partial(self.plain.recv_into, buffer, nbytes, flags))
 
-    async def _perform(self, event: int, call: Callable[[], T]) -> T:
+    async def _perform[T](self, event: int, call: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint()
         was_open = self.plain.fileno() >= 0
         if self.plain.type == socket.SOCK_STREAM:  # Reading a datagram is refused at once.

@@ -26,7 +26,7 @@ from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.programs.verdict.hanging_tasks import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.stack_engine.cancellation import CallCancelled, cancellable
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.violation import Violation, error_repr

@@ -16,7 +16,8 @@ import trio
 from quorker_sim.programs.processes.named_programs import NamedProgram
 from quorker_sim.programs.processes.process import POWER_LOSS, ProgramProcess
 from quorker_sim.programs.threading.locks import release_all
-from quorker_sim.stack_engine.devices import Directory, Process
+from quorker_sim.stack_engine.data_directory import Directory
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stories.events import ENDS, EventKind, Note
 
 

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from quorker.isolation.effects import NOTHING_REAL, AllowedReal
 from quorker.isolation.error_rule import ExpectedError, leaves_of
@@ -30,15 +30,16 @@ from quorker_sim.programs.threading.locks import release_all
 from quorker_sim.programs.threading.threads import as_main_thread, in_thread
 from quorker_sim.programs.verdict.errors import ErrorJudge
 from quorker_sim.programs.verdict.outages import is_of_outage
-from quorker_sim.stack_engine.devices import Computer, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import ENDS
 from quorker_sim.world.process_ids import ProcessId
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
-P = TypeVar("P", bound=ProgramProcess)
 Serve: TypeAlias = Callable[[int, Process], Awaitable[None]]
 """Runs a host or a client that has no cluster to connect to."""
 
@@ -113,7 +114,7 @@ class ProgramStack(Stack):
                 process.start(partial(self._main, 0 if name in self.hosts else name.number))
                 process.at_end.append(partial(self._on_ended, process))
 
-    def _new_process(self, kind: type[P], computer: Computer) -> P:
+    def _new_process[P: ProgramProcess](self, kind: type[P], computer: Computer) -> P:
         process = kind(
             self.world,
             computer,
@@ -229,8 +230,8 @@ class ProgramStack(Stack):
             return False
         if isinstance(error, SystemExit) and error.__context__ is None:  # as uvicorn after a failed start
             host = self._peers[process.name]
-            is_troubled_start = host.is_server and not host.has_listened and host.started_ns <= faults_end_ns
-            return is_troubled_start or any(self.processes[name].is_dead for name in self.engines)
+            is_disturbed_start = host.is_server and not host.has_listened and host.started_ns <= faults_end_ns
+            return is_disturbed_start or any(self.processes[name].is_dead for name in self.engines)
         return all(map(is_of_outage, leaves_of(error)))
 
     def _remark_on(self, process: Process, error: BaseException) -> str:

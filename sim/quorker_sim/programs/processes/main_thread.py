@@ -2,11 +2,8 @@
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from quorker_sim.world.kernel import ignore
-
-T = TypeVar("T")
 
 
 class MainThread:
@@ -39,18 +36,18 @@ class MainThread:
                 del self._pending[own]
             self._handle(number)
 
-    def waiting(self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
+    def waiting[T](self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
         """Call `wait`. If the caller is the main thread, a signal ends the wait by `interrupt`."""
         self.run_handlers()
         result = self._interruptible(wait, interrupt)
         self.run_handlers()
         return result
 
-    def pausing(self, pause: Callable[[], T]) -> T:
+    def pausing[T](self, pause: Callable[[], T]) -> T:
         """Call `pause`, which ends soon by itself. A signal stays pending until `run_handlers`."""
         return self._interruptible(pause, ignore)
 
-    def _interruptible(self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
+    def _interruptible[T](self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
         own = threading.get_ident()  # During its last finalizers, a thread has no `Thread` object.
         self._interrupts[own] = interrupt
         try:

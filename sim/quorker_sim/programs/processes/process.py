@@ -36,8 +36,10 @@ from quorker_sim.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.programs.time.standstill import LIMITS, POLLS, Standstill
 from quorker_sim.programs.time.timeouts import duration_of
 from quorker_sim.programs.verdict.errors import ErrorJudge
-from quorker_sim.stack_engine.devices import Computer, Directory, Process, StackWorld
+from quorker_sim.stack_engine.computers import Computer
+from quorker_sim.stack_engine.data_directory import Directory
 from quorker_sim.stack_engine.disk_errors import fail_next
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.threads import (
     SimulatedThread,
     call_in_loop,
@@ -45,6 +47,7 @@ from quorker_sim.stack_engine.threads import (
     in_loop,
     is_simulated_thread,
 )
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventData, EventKind, Note, Trait
 from quorker_sim.world.crash_states import Image
 from quorker_sim.world.randomness import key

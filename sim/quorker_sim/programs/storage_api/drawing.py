@@ -7,7 +7,7 @@ come from a stream of their own, and a fault that waits in vain changes nothing 
 from collections.abc import Sequence
 from typing import Final
 
-from quorker_sim.cases.case import Case, with_plan
+from quorker_sim.cases.case import UsersCase, with_plan
 from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.harness.step_drawing import request_times
@@ -21,11 +21,11 @@ BEFORE_WORK_MAX: Final = 4  # the calls with which a server usually begins a job
 LEFT_ALONE: Final = (Mix.NO_FAULT, Mix.ONE_FAULT, Mix.ONE_CRASH, Mix.SILENCE, Mix.CANCELS)
 
 
-def with_gentle_call_faults(case: Case) -> Case:
+def with_gentle_call_faults(case: UsersCase) -> UsersCase:
     return case if mix_of(case.seed) in LEFT_ALONE else with_call_faults(case, None)
 
 
-def with_call_faults(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+def with_call_faults(case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
     """Add faults of the `kinds` that the user allows. In even seeds, a host crashes after most
     requests, and in odd seeds, some calls are late. All seeds freeze a host for longer than its
     session lasts. Further pauses would leave no server that takes over its job."""
@@ -40,7 +40,7 @@ def with_call_faults(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
     return with_plan(case, (fault for fault in faults if kinds is None or fault.kind in kinds))
 
 
-def _pause(draw: Stream, case: Case, at_ns: int) -> Fault:
+def _pause(draw: Stream, case: UsersCase, at_ns: int) -> Fault:
     ttl_ms = case.of(WithClients).subject.jobs.ttl_ms
     for_ns = draw.between(ttl_ms * 3 // 2, ttl_ms * 3) * MS
     nth = draw.between(1, BEFORE_WORK_MAX)

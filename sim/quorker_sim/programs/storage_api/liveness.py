@@ -21,8 +21,8 @@ from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING, SCH
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.programs.storage_api.story import commands_in
-from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.violation_words import Phrase
+from quorker_sim.stack_engine.world import StackWorld
 
 PATIENCE: Final = 0.8  # the share of the recovery's time
 MOMENT: Final = 0.1  # the share of that wait for which a job may be out of reach unnoticed

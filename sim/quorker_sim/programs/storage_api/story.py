@@ -23,7 +23,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
 from quorker_sim.harness.summary import harmless
 from quorker_sim.programs.storage_api.words import StorageWords, job_words
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stories.events import LOG, NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.names import lane_of

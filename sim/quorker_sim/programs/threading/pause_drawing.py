@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.case import UsersCase, by_time
 from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
 from quorker_sim.programs.faults.gentle_seeds import Mix, mix_of
 from quorker_sim.world.randomness import Stream
@@ -25,7 +25,7 @@ MILD: Final = (Mix.ONE_FAULT, Mix.ONE_CRASH, Mix.SILENCE, Mix.CANCELS)
 HARSH_EVERY: Final = 3
 
 
-def with_thread_pauses(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+def with_thread_pauses(case: UsersCase, kinds: Sequence[FaultKind] | None) -> UsersCase:
     """Add pauses if the user has named them in `kinds`, and by default to some seeds."""
     if not (_has_pauses(case.seed) if kinds is None else FaultKind.THREAD_PAUSE in kinds):
         return case
@@ -38,7 +38,7 @@ def _has_pauses(seed: int) -> bool:
     return mix in MILD or (mix is Mix.HARSH and not seed % HARSH_EVERY)
 
 
-def _pauses(case: Case) -> Iterator[Fault]:
+def _pauses(case: UsersCase) -> Iterator[Fault]:
     """Yield a pause for each request. If that has too few points, the pause strikes a later one."""
     draw = Stream(case.seed, "thread pauses")
     times = sorted(each.at_ns for each in case.subject.custom) or [draw.between(0, case.chaos_ns)]

@@ -15,8 +15,9 @@ from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs
+from quorker_sim.cluster.cases.subjects import OnStack, SimulationOnStack
 from quorker_sim.harness.summary import harmless
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.world.units import MS, SECOND
 
 WORKING: Final = "programs work without faults"
@@ -25,14 +26,14 @@ AFTERMATH_NS: Final = 100 * MS  # until a refused or abandoned connection has ha
 LATENCY_MAX_NS: Final = MS  # the default of a scenario file, and of the cases of Hypothesis
 
 
-def has_healthy_world(case: Case) -> bool:
+def has_healthy_world(case: Case[OnStack]) -> bool:
     """Return whether nothing but its planned faults disturbs a case."""
-    is_slow = case.value_of("fast_periods") or case.network.median_ns > LATENCY_MAX_NS
+    is_slow = case.subject.fast_periods or case.network.median_ns > LATENCY_MAX_NS
     has_wrong_clock = any(clock != ClockKnobs() for clock in case.clocks)
     return not (is_slow or has_wrong_clock or case.subject.ops)
 
 
-def is_plain(case: Case) -> bool:
+def is_plain(case: Case[SimulationOnStack]) -> bool:
     """Return whether a case has requests, and nothing that could excuse an incident."""
     return bool(case.subject.custom) and not (case.plan or case.traps) and has_healthy_world(case)
 

@@ -44,7 +44,7 @@ from quorker_sim.harness.user_lines import class_and_line, line_of
 from quorker_sim.programs.network.http_exchanges import Exchange
 from quorker_sim.programs.verdict.before_faults import Incidents, has_healthy_world
 from quorker_sim.programs.verdict.hanging_tasks import is_users_frame
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.threads import in_loop
 from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
 from quorker_sim.world.violation import Violation, error_repr

@@ -9,7 +9,7 @@ import trio
 
 from quorker_sim.harness.user_lines import is_users, path_of
 from quorker_sim.stack_engine.cancellation import stepped_by
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_transport.machine import this_machine
 
 Stack: TypeAlias = Sequence[tuple[FrameType, int]]

@@ -7,7 +7,7 @@ from unittest.mock import patch
 from quorker_core.session import SessionConfig
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.oracles.replies import Answer, CheckedSession
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_transport.machine import this_machine
 

@@ -9,23 +9,38 @@ and never at the plan.
 import math
 from collections.abc import Collection, Iterator
 from itertools import combinations
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from quorker_core.raft.quorum import is_quorum
 from quorker_core.raft.roles import Candidate
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import Link
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.computers import Computer
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import LATENCIES
 from quorker_sim.world.units import SECOND
-
-if TYPE_CHECKING:
-    from quorker_sim.stack_engine.stack import Stack
+from quorker_transport.member.node import Node
 
 CUT: Final = "cut"
 LOSSY: Final = "lossy"
+
+
+class Observed(Protocol):
+    """Describes what `Conditions` reads of the `Stack` that owns it."""
+
+    world: StackWorld
+    computers: dict[ProcessId, Computer]
+    processes: dict[ProcessId, Process]
+    members: list[ProcessId]
+
+    @property
+    def nodes(self) -> dict[ProcessId, Node]: ...
+
+    @property
+    def leader(self) -> Node | None: ...
 
 
 class Health(NamedTuple):
@@ -41,7 +56,7 @@ class Health(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """Describes a trouble that has begun. `culprit` is the one process whose failure explains it,
+    """Describes a failure that has begun. `culprit` is the one process whose failure explains it,
     or "" if there is none. A failed link to a client concerns only that `client`."""
 
     at: float
@@ -54,7 +69,7 @@ class Conditions:
     knows since when that has been so, and what has failed before. Processes have names such as n1
     and c2."""
 
-    def __init__(self, stack: Stack) -> None:
+    def __init__(self, stack: Observed) -> None:
         self._stack = stack
         self._world = stack.world
         self._network_seconds = _longest_seconds(self._world.case.network)

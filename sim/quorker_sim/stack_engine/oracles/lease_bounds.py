@@ -1,13 +1,13 @@
 """Checks the bounds that guarantees T3 and T5 put on the end of a lease, in true time.
 
-Code takes no time on the real stack, so whatever is due has happened before the clock jumps. The
+Code takes no time on the stack engine, so whatever is due has happened before the clock jumps. The
 checks run at that moment, and ask whether a holder or the leader is about to sleep past its bound.
 They need no rival that takes the lease, and no further entry in the log.
 """
 
 import math
-from collections.abc import Generator, Iterable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Generator, Iterable, Mapping
+from typing import Final
 
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
@@ -16,20 +16,19 @@ from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.promised_times import BURST_MS, LOCAL_SHARE, MAINTENANCE_MS
+from quorker_sim.cluster.cases.variants import rates_ppm
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
-from quorker_sim.stack_engine.devices import StackWorld
+from quorker_sim.stack_engine.oracles.holdings import Holdings
 from quorker_sim.stack_engine.violation_words import Phrase
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.member.driver import BUSY_PUMPS
 from quorker_transport.member.node import Node
-
-if TYPE_CHECKING:
-    from quorker_sim.stack_engine.oracles.leases import Holder
 
 TIMER_MS_MAX: Final = 1_000
 """A member sleeps for at most this long. The simulator runs its timer in true time, so by a fast
@@ -53,22 +52,24 @@ def lease_ends(store: JobStore) -> Generator[tuple[Phrase, int]]:
             yield what, lock.expires_lt
 
 
-def _longest_millisecond(rates_ppm: Iterable[int]) -> float:
+def _longest_millisecond(errors_ppm: Iterable[int]) -> float:
     """Return the true seconds of one millisecond on the slowest clock. The timers of processes run
     in true time, so a fast clock does not shorten a wait."""
-    return MILLION / (MILLION + min([0, *rates_ppm])) / 1000
+    return MILLION / (MILLION + min([0, *errors_ppm])) / 1000
 
 
 class LocalDeadlines:
     """Checks that a holder stops within 0.8 of its lease after the last renewal [T3]. A renewal
     counts from its commit, because it was sent before that."""
 
-    def __init__(self, world: StackWorld, holders: dict[int, Holder]) -> None:
+    def __init__(self, world: StackWorld, holders: Mapping[int, Holdings]) -> None:
         self._world = world
         self._holders = holders
         case = world.case
         changes = (fault.amount for fault in case.plan if fault.kind is FaultKind.CLIENT_CLOCK_RATE)
-        self._ms = _longest_millisecond([*case.rates_ppm, *(each.rate_ppm for each in case.clocks), *changes])
+        self._ms = _longest_millisecond(
+            [*rates_ppm(case), *(each.rate_ppm for each in case.clocks), *changes]
+        )
         self._deadlines: dict[int, float] = {}  # of sessions, fetches and locks with a `ttl`
         self._sessions: dict[int, int] = {}  # the session with which each token ends
 
@@ -126,7 +127,7 @@ class LeaderDelays:
 
     def __init__(self, world: StackWorld) -> None:
         self._world = world
-        self._ms = _longest_millisecond(world.case.rates_ppm)
+        self._ms = _longest_millisecond(rates_ppm(world.case))
         self._timer_error_ms = TIMER_MS_MAX * fastest_ppm(world.case) / MILLION
         self._patience = (MAINTENANCE_MS + ROUNDING_MS) * self._ms
         self._latest: dict[tuple[int, Phrase, int], float] = {}  # the true end, by term and lease

@@ -1,4 +1,4 @@
-"""Judges the holders of jobs and locks on the real stack, in true time.
+"""Judges the holders of jobs and locks on the stack engine, in true time.
 
 Each task, each block of a lock and each renewed fetch reports to a `Holder`. `Beliefs` compares the
 holders with each other, and with the leases that the committed log has ended. No verdict about an
@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final, Unpack
 
-from quorker.worker.worker import Worker
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant
 from quorker_core.jobs.records.sessions import Session
@@ -21,19 +20,20 @@ from quorker_sim.cluster.cases.lease_situations import DISTURBING, Stake
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT, Beliefs
-from quorker_sim.stack_engine.devices import Process, StackWorld
 from quorker_sim.stack_engine.oracles.conditions import Conditions
+from quorker_sim.stack_engine.oracles.holdings import Holdings
 from quorker_sim.stack_engine.oracles.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
-from quorker_sim.stack_engine.oracles.leftovers import Leftovers, OpenCalls
+from quorker_sim.stack_engine.oracles.leftovers import Leftovers
 from quorker_sim.stack_engine.oracles.situations import Situations
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.violation_words import Phrase
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import LOG
-from quorker_sim.world.process_ids import ProcessId, client_id, member_id
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import About, Violation
 from quorker_transport.connection import Connection
-from quorker_transport.machine import running_on
 from quorker_transport.member.node import Node
 
 # `LeaderDelays` excuses a leader that has entries in flight. Even a leader that always has some
@@ -49,7 +49,9 @@ REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its fo
 class LeaseChecks:
     """Follows the leases and locks of the committed log, and the processes that hold them."""
 
-    def __init__(self, world: StackWorld, processes: Mapping[ProcessId, Process], conditions: Conditions) -> None:
+    def __init__(
+        self, world: StackWorld, processes: Mapping[ProcessId, Process], conditions: Conditions
+    ) -> None:
         self.beliefs = Beliefs(world)
         self.conditions = conditions
         self.spares_leases = _spares_leases(world.case)
@@ -210,46 +212,17 @@ def _spares_leases(case: Case[OnStack]) -> bool:
     )
 
 
-class Holder:
+class Holder(Holdings):
     """Implements `Believer` for the process of client `id`, which holds jobs and locks."""
 
     def __init__(self, number: int, process: Process, connection: Connection, leases: LeaseChecks) -> None:
-        self.id = number
-        self.slots = 0  # With `slots`, the worker must end up with that many.
-        self.process = process
-        self._world = process.world
-        self._connection = connection
+        super().__init__(number, process, connection)
         self._leases = leases
-        self.asking = OpenCalls()  # for locks
-        self.fetching = OpenCalls()  # for the jobs of queues
-        self.tokens: dict[int, str] = {}  # what it holds with each token
-        self.worker: Worker | None = None  # the newest one
         self._used_session: Session | None = None
         self._ttl_ms = self._world.subject.jobs.ttl_ms
         leases.holders[number] = self
         process.at_end.append(lambda: leases.beliefs.forget(self))
         process.on_disruption = partial(leases.situations.on_disruption, process=process)
-
-    @property
-    def lane(self) -> str:
-        return client_id(self.id)
-
-    @property
-    def session_id(self) -> int:
-        return self._connection.session_id
-
-    @property
-    def lease_seconds(self) -> float:
-        with running_on(self.process.machine):
-            return self._connection.lease_seconds
-
-    @property
-    def call_seconds(self) -> float:
-        return self._connection.default_timeout
-
-    @property
-    def wants_lock(self) -> bool:
-        return self.asking.counts.total() > 0
 
     @property
     def has_met_a_failure(self) -> bool:
@@ -299,7 +272,7 @@ class Holder:
         it left."""
         conditions = self._leases.conditions
         name = self.process.name
-        if self._world.subject.has_users_code or not conditions.has_one_member():
+        if self._world.settings.runs_users_code or not conditions.has_one_member():
             return False
         is_drop = conditions.strikes(name) == [FaultKind.LINE_DROP] and not any(conditions.failures(name))
         return is_drop and lease_ms >= self._ttl_ms and self._is_fast(self._ttl_ms // 6)
@@ -309,20 +282,11 @@ class Holder:
         is due after a third of the lease, and over another third remains until the deadline."""
         conditions = self._leases.conditions
         name = self.process.name
-        if self._world.subject.has_users_code or name in conditions.failures(name):
+        if self._world.settings.runs_users_code or name in conditions.failures(name):
             return False
         outages_ms = [1000 * seconds + RECONNECT_MS for seconds in conditions.outages(name)]
         is_outage = {*conditions.strikes(name)} == {FaultKind.CLIENT_ISOLATE}
         return is_outage and 0 < sum(outages_ms) <= lease_ms / 3
-
-    @property
-    def paused(self) -> bool:
-        return self.process in self._world.frozen
-
-    @property
-    def waking(self) -> bool:
-        """Return whether the process has resumed at this instant. Its code takes no time."""
-        return self._world.seconds() <= self.process.resumed_at
 
     def start_job(self, grant: JobGrant) -> None:
         """Hold a job. Its lease is that of the session, whose deadline the process knows."""

@@ -10,10 +10,8 @@ one token or ticket of its lock, or one fetch from its queue.
 A worker must also forget each job whose lease has ended, or its shutdown would wait for that job.
 """
 
-from collections import Counter
-from collections.abc import Generator, Iterable, Mapping
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from collections.abc import Generator, Iterable
+from typing import Final
 
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
@@ -21,16 +19,14 @@ from quorker_core.session import SessionConfig
 from quorker_core.timing import stuck_ms
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import OnStack
-from quorker_sim.stack_engine.devices import StackWorld
+from quorker_sim.stack_engine.oracles.holdings import Holdings
 from quorker_sim.stack_engine.oracles.situations import Situations
 from quorker_sim.stack_engine.violation_words import Phrase
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.route import NEXT_DIAL_SECONDS
 from quorker_transport.network.peers import PAUSE_MAX
-
-if TYPE_CHECKING:
-    from quorker_sim.stack_engine.oracles.leases import Holder
 
 LATENCIES: Final = 30  # for a handshake and three commands: a probe, the repeated request and its undoing
 
@@ -45,31 +41,6 @@ def give_back_seconds(case: Case[OnStack]) -> float:
     return waits_ms / 1000 + PAUSE_MAX + NEXT_DIAL_SECONDS + LATENCIES * latency_ns / SECOND
 
 
-class OpenCalls:
-    """Counts the open calls of one process for each lock, or for each queue. A name that no call
-    has used is not judged, because plain commands keep locks and fetches on purpose."""
-
-    def __init__(self) -> None:
-        self.counts = Counter[str]()
-
-    @contextmanager
-    def __call__(self, name: str) -> Generator[None]:
-        """Count the block as a call that acquires, holds or releases something of this name."""
-        self.counts[name] += 1
-        try:
-            yield
-        finally:
-            self.counts[name] -= 1
-
-    def unexplained(self, names: Mapping[int, str]) -> Generator[int]:
-        """Yield the tokens or tickets that outnumber the calls, which explain the newest ones."""
-        seen = Counter[str]()
-        for number, name in sorted(names.items(), reverse=True):
-            seen[name] += 1
-            if name in self.counts and seen[name] > self.counts[name]:
-                yield number
-
-
 class Leftovers:
     """Follows what the living processes keep without using it, while the cluster recovers."""
 
@@ -78,7 +49,7 @@ class Leftovers:
         self._unstarted = situations.unstarted
         self._seen_at: dict[Phrase, float] = {}  # when each leftover was first seen
 
-    def check(self, store: JobStore, holders: Iterable[Holder]) -> str:
+    def check(self, store: JobStore, holders: Iterable[Holdings]) -> str:
         """Return one leftover, or "". Raise a violation if one has stayed for too long."""
         now = self._world.seconds()
         left = [
@@ -93,7 +64,7 @@ class Leftovers:
                 raise Violation("calls leave nothing behind", problem, **what.about)
         return left[0] if left else ""
 
-    def _of_process(self, store: JobStore, holder: Holder) -> Generator[Phrase]:
+    def _of_process(self, store: JobStore, holder: Holdings) -> Generator[Phrase]:
         if holder.process.is_dead or (session := store.sessions.get(holder.session_id)) is None:
             return
         locks = {each.token: each.resource for each in store.locks.values() if each.session == session.id}
@@ -114,7 +85,7 @@ class Leftovers:
                     attempt = f"the ended attempt of job {job.grant.job_id} with token {token}"
                     yield Phrase(f"{attempt} in memory", token=token)
 
-    def _of_worker(self, store: JobStore, holder: Holder, session: Session) -> Generator[Phrase]:
+    def _of_worker(self, store: JobStore, holder: Holdings, session: Session) -> Generator[Phrase]:
         """A busy worker may have jobs that wait for a slot, and may have lent slots."""
         for token in session.leases:
             is_used = token in holder.tokens or (holder.tokens and token in self._unstarted)

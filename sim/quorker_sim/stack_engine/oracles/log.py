@@ -16,7 +16,7 @@ from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.replies import Replies
 from quorker_sim.oracles.store_invariants import require_applied, require_invariants
-from quorker_sim.stack_engine.devices import StackWorld
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import fill
@@ -95,7 +95,7 @@ class CommittedLog:
         if story is None or world.is_over:
             return
         change = facts_of(story).on_log(raft)
-        if world.subject.has_users_code:
+        if world.settings.runs_users_code:
             return
         core, conf_state = self._told.get(raft.node_id, (None, None))
         self._told[raft.node_id] = raft, raft.conf_state

@@ -19,9 +19,10 @@ from quorker_core.jobs.records.sessions import BUSY_KINDS
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
-from quorker_sim.stack_engine.devices import Socket
-from quorker_sim.stack_engine.plain_commands import RealClient
+from quorker_sim.stack_engine.plain_commands import StackClient
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.stack_engine.tcp import Endpoint, Socket
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.worker import TaskRunner
 from quorker_sim.world.process_ids import ProcessId, member_id
@@ -41,7 +42,7 @@ SETTLE_SECONDS: Final = 2  # A change of leader lies so far back. By then, clien
 class NarrowLinks:
     """Follows what crosses the narrow links of a run with plain commands."""
 
-    def __init__(self, stack: Stack, clients: Mapping[int, RealClient]) -> None:
+    def __init__(self, stack: Stack, clients: Mapping[int, StackClient]) -> None:
         self._stack = stack
         self._world = stack.world
         self._clients = clients
@@ -132,7 +133,7 @@ class NarrowLinks:
         """Check the leader's connections. A client may leave another member for the leader."""
         for socket in self._carrying:
             ends = (socket.other.process, socket.process)
-            if (socket.is_closed or socket.other.is_closed) and all(each.is_running for each in ends):
+            if (socket.is_closed or socket.other.is_closed) and all(map(_is_running, ends)):
                 sender, receiver = (each.name for each in ends)
                 closed = Phrase(
                     f"the connection from {sender} to {receiver} is closed", who=(sender, receiver)
@@ -191,3 +192,7 @@ class NarrowLinks:
                 self._awaited[name] = log.commit_index
             size = sum(len(entry.data) for entry in log.entries)
             yield Phrase(f"{name} has not received entry {self._awaited[name]}", who=name), size * per_byte
+
+
+def _is_running(end: Endpoint) -> bool:
+    return isinstance(end, Process) and end.is_running

@@ -27,7 +27,7 @@ from quorker_sim.cluster.cases.promised_times import (
     SILENT_SETTLE_SECONDS,
     WAIT_SECONDS,
 )
-from quorker_sim.stack_engine.plain_commands import RealClient
+from quorker_sim.stack_engine.plain_commands import StackClient
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.worker import TaskRunner
@@ -44,7 +44,7 @@ Wait: TypeAlias = tuple[Phrase, int]  # The number tells waits with the same wor
 class Promptness:
     """Follows the waits of each client of a run with plain commands."""
 
-    def __init__(self, stack: Stack, clients: Mapping[int, RealClient]) -> None:
+    def __init__(self, stack: Stack, clients: Mapping[int, StackClient]) -> None:
         self._stack = stack
         self._world = stack.world
         self._clients = clients
@@ -77,7 +77,7 @@ class Promptness:
                 problem = f"for over {WAIT_SECONDS} s, {what}, although this worker {premise}"
                 self._world.fail(Violation(ORACLE, problem, **what.about))
 
-    def _is_judged(self, client: RealClient) -> bool:
+    def _is_judged(self, client: StackClient) -> bool:
         conditions = self._conditions
         holder = client.holder
         name = holder.process.name

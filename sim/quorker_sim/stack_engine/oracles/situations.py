@@ -1,7 +1,7 @@
-"""Notes which holders really meet which trouble, whatever the case has planned."""
+"""Notes which holders really meet which disruption, whatever the case has planned."""
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator, Mapping
+from typing import Final
 
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
@@ -9,12 +9,11 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.lease_situations import Held, Stake, Trouble, name_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT
+from quorker_sim.stack_engine.oracles.holdings import Holdings
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 
-if TYPE_CHECKING:
-    from quorker_sim.stack_engine.devices import Process, StackWorld
-    from quorker_sim.stack_engine.oracles.leases import Holder
-
-TROUBLES: Final = {
+DISRUPTIONS: Final = {
     FaultKind.CLIENT_ISOLATE: Trouble.CUT_OFF,
     FaultKind.CLIENT_PAUSE: Trouble.FROZEN,
     FaultKind.CLIENT_CRASH: Trouble.KILLED,
@@ -26,29 +25,29 @@ AFTER_FAULTS: Final = (
     Trouble.SNAPSHOT,
     Trouble.LONG_OUTAGE,
 )
-"""These troubles count for what was held when an earlier fault began, because a worker keeps a
+"""These disruptions count for what was held when an earlier fault began, because a worker keeps a
 prefetched job for less time than an election takes."""
 
 
 class Situations:
     """Follows what each holder has, by its own reports and by the committed log."""
 
-    def __init__(self, world: StackWorld, holders: dict[int, Holder]) -> None:
+    def __init__(self, world: StackWorld, holders: Mapping[int, Holdings]) -> None:
         self.unstarted: dict[int, Held] = {}  # the granted jobs that have not started, by token
         self._has_leader = False
         self._is_fault_new = False
         self._world = world
         self._holders = holders
         self._store = JobStore()
-        self._at_fault: dict[Holder, set[Held]] = {}
+        self._at_fault: dict[Holdings, set[Held]] = {}
         self._at_entry: dict[int, Held] = {}
         self._answered_at: dict[int, float] = {}  # when each session last had a command committed
 
-    def on_disruption(self, trouble: Trouble, process: Process | None = None) -> None:
-        """Note a trouble of this process, or of all processes."""
+    def on_disruption(self, disruption: Trouble, process: Process | None = None) -> None:
+        """Note a disruption of this process, or of all processes."""
         for holder in self._living(process):
-            held = self._at_fault.get(holder, set()) if trouble in AFTER_FAULTS else self._held_by(holder)
-            self._note(held, trouble)
+            held = self._at_fault.get(holder, set()) if disruption in AFTER_FAULTS else self._held_by(holder)
+            self._note(held, disruption)
 
     def on_leader(self, *, exists: bool) -> None:
         if self._has_leader and not exists and not self._world.is_over:
@@ -56,8 +55,8 @@ class Situations:
         self._has_leader = exists
 
     def on_fault(self, kind: FaultKind, process: Process) -> None:
-        if kind in TROUBLES:
-            self.on_disruption(TROUBLES[kind], process)
+        if kind in DISRUPTIONS:
+            self.on_disruption(DISRUPTIONS[kind], process)
         for holder in self._living():
             if held := self._held_by(holder):
                 self._at_fault.setdefault(holder, set()).update(held)
@@ -89,7 +88,7 @@ class Situations:
             if holder.session_id in answered:
                 self._on_answered(holder)
 
-    def _on_answered(self, holder: Holder) -> None:
+    def _on_answered(self, holder: Holdings) -> None:
         """Note the end of a long outage. Even an idle session is renewed within half its lease."""
         now = self._world.seconds()
         session = self._store.sessions[holder.session_id]
@@ -103,15 +102,15 @@ class Situations:
         if any(holder.paused and token in holder.tokens for holder in self._living()):
             self._world.note(Stake.T4.value)
 
-    def _living(self, process: Process | None = None) -> list[Holder]:
+    def _living(self, process: Process | None = None) -> list[Holdings]:
         holders = self._holders.values()
         return [each for each in holders if not each.process.is_dead and process in (None, each.process)]
 
-    def _held_by(self, holder: Holder) -> set[Held]:
+    def _held_by(self, holder: Holdings) -> set[Held]:
         held = {held for _, held in self._jobs_of(holder)}
         return held | {Held.LOCK} if holder.wants_lock else held
 
-    def _jobs_of(self, holder: Holder) -> Iterator[tuple[int, Held]]:
+    def _jobs_of(self, holder: Holdings) -> Iterator[tuple[int, Held]]:
         leases = self._store.leases
         for token, lease in leases.items():
             if token in leases.fetched and (token in holder.tokens or lease.session == holder.session_id):
@@ -123,8 +122,8 @@ class Situations:
             elif lease.session == holder.session_id and token in self.unstarted:
                 yield token, self.unstarted[token]
 
-    def _note(self, held: set[Held], trouble: Trouble) -> None:
+    def _note(self, held: set[Held], disruption: Trouble) -> None:
         for each in sorted(held):
-            self._world.note(name_of(each, trouble))
+            self._world.note(name_of(each, disruption))
         if Held.LENDING in held:
             self._world.note(Stake.T7.value)

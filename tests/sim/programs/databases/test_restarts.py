@@ -22,6 +22,7 @@ from quorker_sim.cases.subjects import CustomStep
 from quorker_sim.programs.verdict.outages import is_of_outage
 from quorker_sim.world.units import MS
 from tests.sim.programs.running import idle
+from tests.support.changed_cases import changed
 from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres
 
@@ -50,7 +51,7 @@ def run_outage(program, server=None, seconds=1, **options):
     programs = with_functions({"db": server or Redis(), "worker": main}, **options)
     simulation = Simulation(programs, Outage, faults=[], duration=seconds + 0.5)
     return (
-        simulation.run(simulation.case(0).changed(custom=(CustomStep(300 * MS, "Outage"),))),
+        simulation.run(changed(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))),
         starts,
         errors,
     )

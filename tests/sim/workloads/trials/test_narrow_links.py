@@ -9,7 +9,7 @@ from quorker_sim.cases.case import by_time
 from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.stack_engine import devices
+from quorker_sim.stack_engine import tcp
 from quorker_sim.stack_engine.oracles import narrow_links
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
@@ -60,11 +60,11 @@ def large_snapshot():
         Fault(at_ns + SECOND, FaultKind.CONNECTION_RESET, MS, node=3),
     ]
     ops = 50 * (replace(case.subject.ops[0], delay_ms=length_ns // MS),)
-    return case.changed(plan=by_time(plan), ops=ops, chaos_ns=at_ns + length_ns)
+    return replace(case, subject=replace(case.subject, ops=ops), plan=by_time(plan), chaos_ns=at_ns + length_ns)
 
 
 def test_snapshot_crosses_a_narrow_link_behind_a_large_buffer(monkeypatch):
-    monkeypatch.setattr(devices, "SEND_BUFFER_BYTES", 4 << 20)
+    monkeypatch.setattr(tcp, "SEND_BUFFER_BYTES", 4 << 20)
     assert run_case(large_snapshot()).violation is None
     monkeypatch.setattr(snapshot_receiver, "CONFIRM_BYTES", 512 << 10)  # It takes 21 seconds.
     assert "n3 has not received entry" in str(run_case(large_snapshot()).violation)

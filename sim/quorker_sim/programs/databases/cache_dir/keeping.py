@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 from zlib import crc32
+lazy import fcntl  # Windows has none, but must be able to import this module.
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.harness.summary import harmless
@@ -100,8 +101,6 @@ def _words_for(changes: list[Input]) -> str:
 def _turn_to_prepare(host: str, now: Circumstances) -> Generator[None]:
     """Wait for other processes with the same settings, which lock the same byte. That only saves
     work, so a folder without locks can be used too."""
-    import fcntl  # Windows has none, but must be able to import this module.
-
     byte = crc32(ascii(now.settings).encode()) >> 1
     with ExitStack() as undo:
         with suppress(OSError):

@@ -40,7 +40,7 @@ PASSING_ON: Final = (
 )
 """These modules read for their callers."""
 OF_SIMULATOR: Final = (
-    "quorker_sim.stack_engine.devices.",
+    "quorker_sim.stack_engine.world.",
     "quorker_sim.harness.user_lines.",
     *(f"{PROGRAMS}.{each}." for each in ("processes.memory", "databases.postgres")),
 )

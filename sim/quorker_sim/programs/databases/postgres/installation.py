@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
+lazy import pwd  # Windows has none, but must be able to import this module.
 
 from quorker_core.errors import InvalidInput
 
@@ -60,8 +61,6 @@ def account(*, needs_name: bool) -> int | None:
     """
     if os.geteuid() != 0:
         return None
-    import pwd  # Windows has none, but must be able to import this module.
-
     if needs_name:
         return pwd.getpwnam("nobody").pw_uid
     taken = {number for each in pwd.getpwall() for number in (each.pw_uid, each.pw_gid)}

@@ -7,6 +7,7 @@ from typing import Any, Final
 from quorker_core.errors import InvalidInput
 from quorker_sim.programs.databases.service import Engine, Service
 from quorker_transport.assumptions import assumption
+lazy from quorker_sim.programs.databases.redis import engine, interpreter
 
 INSTALL: Final = 'pip install "quorker[sim-redis]"'
 
@@ -54,8 +55,6 @@ class Redis(Service):
 
     def open(self, undo: ExitStack) -> Engine[Any]:
         _fakeredis_is_known()
-        from quorker_sim.programs.databases.redis import engine, interpreter
-
         undo.enter_context(interpreter.ordering_sets())
         return engine.RedisEngine(self.port, is_durable=self._is_durable)
 
@@ -72,6 +71,4 @@ def _require_fakeredis() -> None:
     "the socket class of fakeredis", refuses="a simulated Redis", otherwise="its replies could be wrong"
 )
 def _fakeredis_is_known() -> bool:
-    from quorker_sim.programs.databases.redis import interpreter
-
     return interpreter.fits_its_base()

@@ -17,7 +17,7 @@ from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, Op, OpKind, UseOp
-from quorker_sim.cluster.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack, OnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import check_keys
 from quorker_sim.cluster.files.stack_limits import OPS
@@ -25,7 +25,7 @@ from quorker_sim.cluster.generators.on_stack import FAULTS
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.search.shrink import shrink
-from quorker_sim.stack_engine.devices import Socket
+from quorker_sim.stack_engine.tcp import Socket
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
@@ -33,6 +33,7 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.member import start
+from tests.support.changed_cases import changed
 
 ALONE = Case(
     JobsOnStack(
@@ -44,7 +45,7 @@ ALONE = Case(
     chaos_ns=SECOND,
     plan=(Fault(800 * MS, FaultKind.POWER_CUT, 50 * MS),),
 )
-THREE = ALONE.changed(voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), machine=MachineKnobs(10))
+THREE = changed(ALONE, voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), machine=MachineKnobs(10))
 
 
 @pytest.mark.slow
@@ -101,14 +102,14 @@ def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_s
     """With this many clients, some connect to a member that does not know its epoch yet."""
     assert (
         run_case(
-            THREE.changed(plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.subject.jobs, clients=5))
+            changed(THREE, plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.subject.jobs, clients=5))
         ).violation
         is None
     )
 
 
 def test_oracle_notices_a_grant_that_is_missing_from_a_shared_message(monkeypatch):
-    case = ALONE.changed(chaos_ns=300 * MS, plan=(), ops=ALONE.subject.ops[:4], restores=False)
+    case = changed(ALONE, chaos_ns=300 * MS, plan=(), ops=ALONE.subject.ops[:4], restores=False)
     assert run_case(case).violation is None
     monkeypatch.setattr(notices, "to_columns", lambda grants: to_columns(grants[1:]))
     assert run_case(case).violation.oracle == "liveness"
@@ -116,7 +117,7 @@ def test_oracle_notices_a_grant_that_is_missing_from_a_shared_message(monkeypatc
 
 def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
     ops = (EnqueueOp(100 * MS, 1, timeout=1),) * 8
-    case = ALONE.changed(chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
+    case = changed(ALONE, chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
     assert run_case(case).violation is None
     with planted(MUTANTS["real-worker-completes-stopped-jobs"]):
         assert run_case(case).violation.oracle == "reports are true"
@@ -128,7 +129,7 @@ def test_failure_is_shrunk_and_explained():
     with planted(MUTANTS["real-client-mixes-up-callers"]):
         found = shrink(ALONE, run_case, runs_max=8, reseeds=0)
         run_case(found.case, story=story)
-    assert found.case.subject.has_production_code
+    assert isinstance(found.case.subject, OnStack)
     assert not found.faults
     assert len(found.case.subject.ops) < len(ALONE.subject.ops)
     assert any("is told that" in line for line in explain(story))
@@ -147,7 +148,7 @@ def test_every_supported_fault_and_operation_runs():
         Op((700 + 10 * at) * MS, kind, 2 if kind is OpKind.CLOSE else 1) for at, kind in enumerate(kinds)
     )
     disk = replace(THREE.disk, files=True)
-    case = THREE.changed(chaos_ns=1_400 * MS, disk=disk, plan=tuple(plan), ops=ops, restores=False)
+    case = changed(THREE, chaos_ns=1_400 * MS, disk=disk, plan=tuple(plan), ops=ops, restores=False)
     report = run_case(without_idle_faults(case))
     assert report.violation is None
     assert {f"fault {kind}" for kind in FAULTS} <= {*report.sometimes}
@@ -165,7 +166,7 @@ def test_every_supported_fault_and_operation_runs():
         ({"traps": (Trap(Point.VOTED, 1, MS),)}, "traps: .* no crash points"),
     ],
 )
-def test_case_that_the_real_stack_cannot_run_is_refused(changes, told):
+def test_case_that_the_stack_engine_cannot_run_is_refused(changes, told):
     with pytest.raises(InvalidInput, match=told):
         check_keys(replace(CaseKeys.of(ALONE), **changes), "case")
 
@@ -185,7 +186,7 @@ def test_restarted_member_accepts_a_rejoined_leader_whose_new_directory_is_not_i
         Fault(3_200 * MS, FaultKind.CRASH, 200 * MS, node=1),
     )
     jobs = JobsKnobs(clients=1, colocated=0)
-    report = run_case(THREE.changed(chaos_ns=3_500 * MS, plan=plan, ops=(), jobs=jobs, restores=False))
+    report = run_case(changed(THREE, chaos_ns=3_500 * MS, plan=plan, ops=(), jobs=jobs, restores=False))
     assert report.violation is None
 
 
@@ -196,7 +197,7 @@ def test_job_that_times_out_sends_no_path_of_this_installation(monkeypatch):
         Socket, "arrive", lambda end, data, told: sent.append(data) or arrive(end, data, told)
     )
     run_case(
-        ALONE.changed(plan=(), restores=False, ops=tuple(replace(op, timeout=1) for op in ALONE.subject.ops))
+        changed(ALONE, plan=(), restores=False, ops=tuple(replace(op, timeout=1) for op in ALONE.subject.ops))
     )
     assert b"JobTimeout" in b"".join(sent)
     assert b"worker.py" not in b"".join(sent)

@@ -8,6 +8,7 @@ guarantee was broken, or that the cluster did not recover.
 
 from __future__ import annotations
 
+from quorker_sim.cluster.cases.operations import new_op
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 
 if __name__ == "__main__":
@@ -37,7 +38,7 @@ from quorker_jepsen_like.report import Observations, new_directory, prepare_repo
 from quorker_jepsen_like.runner import exit_on_windows, run_plan
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import OpKind
 
 CLIENTS: Final = 3
 CALLS_PER_SECOND: Final = 20
@@ -108,7 +109,7 @@ async def _call_forever(workload: ScenarioWorkload, random: Random, calls: trio.
     """Start calls without waiting for earlier ones, so that an outage shows in the latencies."""
     while True:
         await trio.sleep(random.expovariate(CALLS_PER_SECOND))
-        op = Op(0, random.choice(OPS), random.randint(1, CLIENTS))
+        op = new_op(0, random.choice(OPS), random.randint(1, CLIENTS))
         calls.start_soon(workload.perform, op, trio.current_time())
 
 

@@ -32,11 +32,23 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Proxies
+from quorker_jepsen_like.real.knobs import jobs_of
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.enqueues import RETRIES
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    OF_MEMBERSHIP,
+    EnqueueOp,
+    JobOp,
+    LockOp,
+    Op,
+    OpKind,
+    ProposeOp,
+    RecurOp,
+    TaskOp,
+)
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
 from quorker_sim.world.process_ids import ProcessId
@@ -53,6 +65,7 @@ PATIENCE_SECONDS: Final = 8.0
 DEFINITE_SECONDS: Final = 60.0  # long, because a client must learn whether it holds a lock
 SESSION_SECONDS: Final = 120.0  # longer than any run, so no lock expires
 BARE_JOB_MS: Final = 5
+PLAIN_ENQUEUE: Final = EnqueueOp(0, 0)
 OUTCOMES: Final = {LineKind.OK: OK, LineKind.FAIL: FAILED, LineKind.INFO: UNKNOWN}
 
 
@@ -132,7 +145,9 @@ class CallLog:
     callbacks: dict[str, Sequence[str]] = field(
         default_factory=dict[str, Sequence[str]]
     )  # with their batch's jobs
-    schedules: dict[str, set[Op]] = field(default_factory=dict[str, set[Op]])  # what was asked of each
+    schedules: dict[str, set[RecurOp]] = field(
+        default_factory=dict[str, set[RecurOp]]
+    )  # what was asked of each
     malformed: Counter[bool] = field(default_factory=Counter[bool])  # by whether they were refused
     holds: dict[int, Execution] = field(default_factory=dict[int, Execution])  # of fetches and locks
     settled: set[str] = field(default_factory=set[str])  # fetched jobs that were acknowledged
@@ -205,11 +220,12 @@ class ScenarioWorkload:
     0 may connect to any member."""
 
     def __init__(
-        self, case: Case, links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None
+        self, case: Case[Members], links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None
     ) -> None:
         self._stopwatch = stopwatch or Stopwatch()
         self.record = CallLog()
         self._case = case
+        self._jobs = jobs_of(case)
         self._pace = pace
         self._tasks = recorded_app().tasks
         self._proposals = count()
@@ -218,13 +234,13 @@ class ScenarioWorkload:
         }
 
     def _numbers(self) -> range:
-        jobs = self._case.subject.jobs
+        jobs = self._jobs
         return range(len(self._case.nodes) + 1) if jobs is None else range(1, jobs.clients + 1)
 
     def _homes(self, number: int, links: Proxies) -> list[str]:
         """Return the addresses that a client connects to, which belong to one member or to all
         members."""
-        jobs = self._case.subject.jobs
+        jobs = self._jobs
         bound = number != 0 if jobs is None else number <= jobs.colocated
         return [links.fronts[number].address] if bound else [front.address for front in links.fronts.values()]
 
@@ -250,32 +266,34 @@ class ScenarioWorkload:
         await client.ask(partial(self._ask, op, client))
 
     async def _ask(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
-        match op.kind:
-            case OpKind.PROPOSE:
+        match op:
+            case ProposeOp():
                 await self._propose(op, client, connection)
-            case OpKind.ENQUEUE:
+            case EnqueueOp():
                 await self.enqueue(client.known_jobs, connection, op, self._pace.seconds(op.patience_ms * MS))
-            case OpKind.LOCK:
+            case LockOp():
                 await self._lock(op, client, connection)
-            case OpKind.DELETE | OpKind.REQUEUE:
+            case JobOp(kind=OpKind.DELETE | OpKind.REQUEUE):
                 await self._change(op, client, connection)
-            case OpKind.READ | OpKind.READ_LINEAR:
+            case Op(kind=OpKind.READ | OpKind.READ_LINEAR):
                 await self._read(connection)
             case _:
                 raise NotImplementedError(op.kind)
 
     # ------------------------------------------------------------------ jobs
 
-    async def _propose(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+    async def _propose(self, op: ProposeOp, client: ScenarioClient, connection: Connection) -> None:
         turn = next(self._proposals)
         if turn % 2 or op.count > 1:
-            await self.enqueue(client.known_jobs, connection, op, PATIENCE_SECONDS)
+            await self.enqueue(client.known_jobs, connection, PLAIN_ENQUEUE, PATIENCE_SECONDS, op.count)
         else:
             await self._write(connection, turn)
 
-    async def enqueue(self, known_jobs: list[str], connection: Connection, op: Op, patience: float) -> None:
-        """Enqueue the jobs of an operation in one command."""
-        jobs = tuple([self._new_job(op) for _ in range(op.count)])
+    async def enqueue(
+        self, known_jobs: list[str], connection: Connection, op: EnqueueOp, patience: float, number: int = 1
+    ) -> None:
+        """Enqueue this number of jobs in one command."""
+        jobs = tuple([self._new_job(op) for _ in range(number)])
 
         async def submit() -> list[tuple[str, bool]]:
             if op.unique or op.asks_existed:
@@ -316,9 +334,10 @@ class ScenarioWorkload:
         requested.unknown.difference_update(numbers)
         return ids
 
-    def _new_job(self, op: Op) -> NewJob:
+    def _new_job(self, op: EnqueueOp = PLAIN_ENQUEUE) -> NewJob:
         """Return a job whose tag is a new number."""
-        work_ms = op.work_ms or (self._case.subject.jobs.work_ms if self._case.subject.jobs else BARE_JOB_MS)
+        own_ms = op.work_ms if isinstance(op, TaskOp) else 0
+        work_ms = own_ms or (self._jobs.work_ms if self._jobs else BARE_JOB_MS)
         task = self._tasks["poison" if op.poison else "deliver"].using(tags=[str(self.record.number())])
         job = task.new_job(self._pace.seconds(work_ms * MS), b"")
         return job._replace(
@@ -330,7 +349,7 @@ class ScenarioWorkload:
             unique_key=f"key {op.key}" if op.unique else "",
         )
 
-    async def _change(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+    async def _change(self, op: JobOp, client: ScenarioClient, connection: Connection) -> None:
         if not client.known_jobs:
             return
         job_id = client.known_jobs[op.job % len(client.known_jobs)]
@@ -361,7 +380,7 @@ class ScenarioWorkload:
 
         await self.record.call("get", None, key, read)
 
-    async def _lock(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+    async def _lock(self, op: LockOp, client: ScenarioClient, connection: Connection) -> None:
         """Try to take a lock, and hold it or wait for it as long as a simulated client would."""
         key = f"resource {op.resource}"
         if key in client.wants:

@@ -8,11 +8,13 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
+from quorker_jepsen_like.real.knobs import jobs_of
 from quorker_jepsen_like.real.pace import TIMING, TimeScale
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import NO_EFFECT, Observations
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, OpKind
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.stories.calls import (
     FAILED,
@@ -97,7 +99,7 @@ def _duration(ns: float, stretch: float, endless: str) -> str:
     return format_duration(int(ns)) + scaled
 
 
-def timing_words(case: Case, pace: TimeScale) -> str:
+def timing_words(case: Case[Members], pace: TimeScale) -> str:
     timing = TIMING
     scale = "not scaled" if pace.stretch == 1 else f"multiplied by {pace.stretch:.2f}"
     return (
@@ -106,7 +108,7 @@ def timing_words(case: Case, pace: TimeScale) -> str:
     )
 
 
-def differences(case: Case, pace: TimeScale) -> list[str]:
+def differences(case: Case[Members], pace: TimeScale) -> list[str]:
     """Return the reasons why the two runs of this case may have other counts."""
     found = [timing_words(case, pace), *OF_EVERY_CASE]
     found.append("After the faults, each real member gets one more job, which only the checks count.")
@@ -115,7 +117,7 @@ def differences(case: Case, pace: TimeScale) -> list[str]:
             "A simulated proposal or read is tried once, inside a member. Real clients enqueue jobs and use "
             "registers instead, and they retry."
         )
-    if case.subject.jobs and not case.subject.jobs.reliable:
+    if (jobs := jobs_of(case)) and not jobs.reliable:
         found.append(
             "Real jobs take exactly jobs.work, and succeed. Simulated jobs vary and sometimes fail, "
             "unless the scenario has jobs.reliable = true."

@@ -17,6 +17,7 @@ from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.faults import Fault, FaultKind
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.world.randomness import mix
 
@@ -44,7 +45,7 @@ class DataDirectory:
 class DiskFaults:
     """Injects the faults of disks. Each method returns whether its fault has taken effect."""
 
-    def __init__(self, cluster: LinkedCluster, case: Case, pace: TimeScale) -> None:
+    def __init__(self, cluster: LinkedCluster, case: Case[Members], pace: TimeScale) -> None:
         self._cluster = cluster
         self._case = case
         self._pace = pace

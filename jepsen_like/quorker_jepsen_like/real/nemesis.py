@@ -20,6 +20,7 @@ from quorker_jepsen_like.links import Proxy
 from quorker_jepsen_like.real.clients import ScenarioClient
 from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.disks import DiskFaults
+from quorker_jepsen_like.real.knobs import jobs_of
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
@@ -30,7 +31,8 @@ from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_targets import links_cut_by, swizzled
 from quorker_sim.cases.faults import Fault, FaultKind, Target
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.sans_io.network_faults import PARTITIONS
 from quorker_sim.world.clock import STOPPED_PPM
@@ -58,7 +60,7 @@ class RealNemesis:
         cluster: LinkedCluster,
         clients: Mapping[int, ScenarioClient],
         workers: Mapping[int, SupervisedWorker],
-        case: Case,
+        case: Case[Members],
         pace: TimeScale,
     ) -> None:
         self.struck: Counter[str] = Counter()
@@ -89,7 +91,8 @@ class RealNemesis:
             if not fault.client:
                 self.missed[fault.kind] += 1
                 return
-        is_in_member = 0 < fault.client <= self._case.subject.colocated
+        jobs = jobs_of(self._case)
+        is_in_member = jobs is not None and 0 < fault.client <= jobs.colocated
         kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
         target = fault.client or await self._target(fault)
         role = "client" if kind.startswith("client-") else "member"
@@ -217,7 +220,7 @@ class RealNemesis:
 
     async def _change_members(self, started: float) -> None:
         """Make the changes of the membership, each after the one before is in force."""
-        for op in by_time(op for op in self._case.subject.ops if op.kind in OF_MEMBERSHIP):
+        for op in by_time(self._case.subject.ops_of(MemberOp)):
             await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(op.at_ns))
             await self._record(op.kind, [op.node], "member", self._change_member(op))
 

@@ -11,8 +11,9 @@ from typing import Final
 import trio
 
 from quorker_core.timing import TIMINGS
+from quorker_jepsen_like.real.knobs import jobs_of, written_election_ms
 from quorker_sim.cases.case import Case
-from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.world.units import MS
 
 CHAOS_SECONDS_MAX: Final = 10.0
@@ -33,11 +34,11 @@ class TimeScale:
         return math.ceil(ms * self.stretch)
 
 
-def pace_of(case: Case, chaos_seconds_max: float | None = None) -> TimeScale:
+def pace_of(case: Case[Members], chaos_seconds_max: float | None = None) -> TimeScale:
     """Return the time scale at which a real run lasts as many election timeouts as the simulated
     one, but at most `CHAOS_SECONDS_MAX`. If a fault outlasts a lease in the simulator, the scale
     lets it outlast a real lease too. `chaos_seconds_max` limits every run."""
-    stretch = TIMING.election_ms / CaseKeys.of(case).raft.election_ms
+    stretch = TIMING.election_ms / written_election_ms(case)
     if lease_stretch := stretch_for_leases(case):
         stretch = max(stretch, lease_stretch)
     elif chaos_seconds_max is None:
@@ -45,11 +46,11 @@ def pace_of(case: Case, chaos_seconds_max: float | None = None) -> TimeScale:
     return TimeScale(min(stretch, (chaos_seconds_max or math.inf) * 1e9 / case.chaos_ns))
 
 
-def stretch_for_leases(case: Case) -> float:
+def stretch_for_leases(case: Case[Members]) -> float:
     """Return the scale at which the case's leases last as long as real ones, or 0 if none of its
     faults outlasts a lease. A lease counts from its last renewal, so it ends during a fault of its
     own length."""
-    jobs = case.subject.jobs
+    jobs = jobs_of(case)
     if jobs is None or all(fault.for_ns < jobs.ttl_ms * MS for fault in case.plan):
         return 0
     return TIMING.session_ttl_ms / jobs.ttl_ms

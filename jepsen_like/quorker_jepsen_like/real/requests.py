@@ -19,7 +19,19 @@ from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioClient, S
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.fields import HOUR_MS
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    QUEUES,
+    CancelFetchOp,
+    CancelLockOp,
+    DrawnOp,
+    EnqueueOp,
+    JobOp,
+    LockOp,
+    Op,
+    OpKind,
+    RecurOp,
+)
+from quorker_sim.cluster.cases.subjects import Members
 from quorker_sim.oracles.model.malformed_commands import MALFORMED
 from quorker_sim.workloads.job_requests import BRIEF_MS, KEPT, STRANGE
 from quorker_sim.world.randomness import Stream
@@ -36,11 +48,11 @@ class FullWorkload(ScenarioWorkload):
     """Performs all operations that `quorker_sim.cluster.files.real_processes` lists."""
 
     def __init__(
-        self, case: Case, links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None
+        self, case: Case[Members], links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None
     ) -> None:
         super().__init__(case, links, pace, stopwatch)
         self._strange = count()
-        self._requests: dict[OpKind, Callable[[Op, ScenarioClient, Connection], Awaitable[None]]] = {
+        self._requests: dict[OpKind, Callable[[Any, ScenarioClient, Connection], Awaitable[None]]] = {
             K.BRIEF: self._brief,
             K.BATCH: self._batch,
             K.JOIN: self._join,
@@ -76,23 +88,23 @@ class FullWorkload(ScenarioWorkload):
 
         return await self._create([job], submit)
 
-    async def _brief(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
+    async def _brief(self, op: DrawnOp, _: ScenarioClient, connection: Connection) -> None:
         """Enqueue a job that is removed soon after its end, perhaps for an instant by the client's
         clock."""
         at_wt = wall_ms() + self._pace.ms(op.draw & 127) if op.draw & AT_AN_INSTANT else None
-        job = self._new_job(op)._replace(retention_ms=self._pace.ms(BRIEF_MS + (op.draw & 127)), at_wt=at_wt)
+        job = self._new_job()._replace(retention_ms=self._pace.ms(BRIEF_MS + (op.draw & 127)), at_wt=at_wt)
         self.record.brief |= dict.fromkeys(await self._create_one(connection, job), at_wt or 0)
 
     # ------------------------------------------------------------------ batches
 
-    def _draw(self, op: Op) -> Stream:
+    def _draw(self, op: DrawnOp) -> Stream:
         return Stream(self._case.seed, "real", op.kind, op.node, op.draw)
 
-    async def _batch(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+    async def _batch(self, op: DrawnOp, client: ScenarioClient, connection: Connection) -> None:
         """Enqueue a batch of one to four jobs, and up to three callbacks that wait for its end."""
         draw = self._draw(op)
-        jobs = tuple([self._new_job(op) for _ in range(draw.between(1, 4))])
-        callbacks = tuple([self._new_job(op)._replace(on="any") for _ in range(draw.between(0, 3))])
+        jobs = tuple([self._new_job() for _ in range(draw.between(1, 4))])
+        callbacks = tuple([self._new_job()._replace(on="any") for _ in range(draw.between(0, 3))])
 
         async def submit() -> list[tuple[str, bool]]:
             command = c.EnqueueBatch(f"batch of {client.name}", jobs, callbacks)
@@ -104,19 +116,19 @@ class FullWorkload(ScenarioWorkload):
         ids = await self._create([*jobs, *callbacks], submit)
         client.known_jobs += ids
 
-    async def _join(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+    async def _join(self, op: DrawnOp, client: ScenarioClient, connection: Connection) -> None:
         if client.known_batches:
-            job = self._new_job(op)._replace(batch_id=self._draw(op).choice(client.known_batches))
+            job = self._new_job()._replace(batch_id=self._draw(op).choice(client.known_batches))
             ids = await self._create_one(connection, job)
             client.known_jobs += ids
 
-    async def _call_off(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+    async def _call_off(self, op: JobOp, client: ScenarioClient, connection: Connection) -> None:
         if client.known_batches:
             await _try(connection, c.CancelBatch(client.known_batches[op.job % len(client.known_batches)]))
 
     # ------------------------------------------------------------------ recurring jobs
 
-    async def _recur(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
+    async def _recur(self, op: RecurOp, _: ScenarioClient, connection: Connection) -> None:
         self.record.schedules.setdefault(op.name, set()).add(replace(op, at_ns=0, node=0))
         match op.act:
             case "pause" | "resume":
@@ -128,7 +140,7 @@ class FullWorkload(ScenarioWorkload):
             case _:
                 cron, every_ms = (op.cron, 0) if op.act == "cron" else ("", self._pace.ms(op.interval_ms))
                 misfire: Any = op.misfire  # The case allows only valid words.
-                job = self._new_job(op)._replace(tags=())
+                job = self._new_job(EnqueueOp(0, 0, queue=op.queue, unique=op.unique))._replace(tags=())
                 command = c.SetRecurring(
                     op.name, job, cron, "UTC", every_ms, misfire, self._pace.ms(op.grace_ms)
                 )
@@ -138,7 +150,7 @@ class FullWorkload(ScenarioWorkload):
 
     async def _offer(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
         """Create a job with the storage API, and enqueue it with a second call."""
-        job = self._new_job(op)
+        job = self._new_job()
         job_id = await _try(connection, c.CreateJob("", job.task, job.args, job.queue, (), HOUR_MS))
         if job_id is None:
             return
@@ -152,20 +164,21 @@ class FullWorkload(ScenarioWorkload):
 
     async def _fetch(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
         """Take the next job with the storage API, renew its lease, and give it back."""
-        if fetched := await _try(connection, c.FetchNext((op.queue,))):
+        if fetched := await _try(connection, c.FetchNext((QUEUES[0],))):
             await _try(connection, c.RenewFetched(fetched[2]))
             await _try(connection, c.RequeueFetched(fetched[2]))
 
-    async def _cancel_fetch(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
+    async def _cancel_fetch(self, op: CancelFetchOp, _: ScenarioClient, connection: Connection) -> None:
         """Ask for a job, and release it unfinished."""
-        for grant in map(c.grant_from_wire, await _try(connection, c.FetchJobs((op.queue,), 1)) or ()):
+        for grant in map(c.grant_from_wire, await _try(connection, c.FetchJobs((QUEUES[0],), 1)) or ()):
             await trio.sleep(self._pace.seconds(op.for_ms * MS))
             await _try(connection, c.ReleaseJob(grant.job_id, grant.token))
 
-    async def _cancel_lock(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
-        await self._lock(replace(op, wait=True, hold_ms=op.after_ms), client, connection)
+    async def _cancel_lock(self, op: CancelLockOp, client: ScenarioClient, connection: Connection) -> None:
+        lock = LockOp(op.at_ns, op.node, resource=op.resource, wait=True, hold_ms=op.after_ms)
+        await self._lock(lock, client, connection)
 
-    async def _send_strange(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
+    async def _send_strange(self, op: DrawnOp, _: ScenarioClient, connection: Connection) -> None:
         """Send the next malformed or extreme command."""
         position = (op.draw + next(self._strange)) % len(STRANGE)
         is_refused = False
@@ -179,7 +192,7 @@ class FullWorkload(ScenarioWorkload):
             self.record.malformed[is_refused] += 1
 
 
-def _members_keep_time(case: Case) -> bool:
+def _members_keep_time(case: Case[Members]) -> bool:
     is_set_wrong = any(clock.wall_offset_ms for clock in case.clocks[: len(case.nodes)])
     return not is_set_wrong and not any(fault.kind.startswith("wall-") for fault in case.plan)
 

@@ -7,16 +7,16 @@ from dataclasses import fields
 from quorker_core.jobs.commands.catalogue import SetLimits
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.knobs import jobs_of
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.workers import separate_workers
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.stack_times import member_lease_ms_of
-from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.cases.subjects import Deployment, Members
 from quorker_transport.client.client import open_client
 
 
-def configured[C: LinkedCluster](cluster: C, case: Case) -> C:
+def configured[C: LinkedCluster](cluster: C, case: Case[Members]) -> C:
     """Return the cluster, with the settings of a case and the initial errors of its clocks."""
     workers = separate_workers(case)
     if isinstance(subject := case.subject, Deployment):
@@ -29,9 +29,9 @@ def configured[C: LinkedCluster](cluster: C, case: Case) -> C:
         cluster.client_controls = {
             each: Controls(cluster.directory / f"c{each}.orders") for each in range(1, workers.stop)
         }
-    if case.subject.predicts_production:  # It has production's files.
+    if isinstance(subject, Deployment):  # It has production's files.
         return cluster
-    if (machine := CaseKeys.of(case).machine).snapshot_every:
+    if (machine := subject.machine).snapshot_every:
         cluster.config["snapshot_after_entries"] = machine.snapshot_every
         cluster.config["keep_entries"] = machine.keep_entries
     if case.disk.files:
@@ -43,11 +43,11 @@ def configured[C: LinkedCluster](cluster: C, case: Case) -> C:
     return cluster
 
 
-async def set_limits(cluster: LinkedCluster, case: Case) -> None:
-    if case.subject.jobs is None:
+async def set_limits(cluster: LinkedCluster, case: Case[Members]) -> None:
+    if (jobs := jobs_of(case)) is None:
         return
-    limits = {"max_lost_deliveries": case.subject.jobs.max_lost_deliveries}
-    if case.subject.predicts_production:
-        limits["invisibility_ms"] = case.subject.jobs.invisibility_ms
+    limits = {"max_lost_deliveries": jobs.max_lost_deliveries}
+    if isinstance(case.subject, Deployment):
+        limits["invisibility_ms"] = jobs.invisibility_ms
     async with open_client([*cluster.addresses.values()], name="operator") as connection:
         await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))

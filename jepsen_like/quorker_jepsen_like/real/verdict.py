@@ -16,7 +16,7 @@ from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, QUARANTINED, 
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.enqueues import judge_calls
 from quorker_jepsen_like.real.clients import CallLog
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import RecurOp
 from quorker_sim.oracles.linearizability import search as linearizability
 from quorker_sim.oracles.linearizability.histories import HistoryLine, Operation, operations
 from quorker_sim.oracles.linearizability.search import FencedLock, HistoryVerdict, Judgement, TextMap
@@ -139,7 +139,7 @@ def _slots_of(name: str, jobs: Iterable[JobRecord]) -> list[int]:
     return sorted(int(headers[SLOT_HEADER]) for headers in own if SLOT_HEADER in headers)
 
 
-def _wrong_slots(slots: Sequence[int], asked: set[Op]) -> int:
+def _wrong_slots(slots: Sequence[int], asked: set[RecurOp]) -> int:
     """Count the slots that fired twice. Count gaps too, if an unchanged schedule with an interval
     must make up for all missed slots."""
     gaps = [later - earlier for earlier, later in pairwise(slots)]

@@ -36,7 +36,7 @@ from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.deployments.task_calls import BUILT_IN_TASK, AppRefused, TaskCall
 from quorker_sim.cluster.cases.deployments.values import advice
 from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import TaskOp
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.cluster.stories.facts import CALL_HEADER
 from quorker_sim.deployment.rules import change_by, rules_of
@@ -165,7 +165,7 @@ class Version:
             task.signature.bind(*call.args, **call.kwargs)
         return task
 
-    def new_job(self, op: Op, call: TaskCall, name: str) -> tuple[NewJob, float]:
+    def new_job(self, op: TaskOp, call: TaskCall, name: str) -> tuple[NewJob, float]:
         task = self.with_options(call)
         if op.delay_ms:
             task = task.using(delay=op.delay_ms / 1000)
@@ -251,7 +251,7 @@ class Declarations:
         self._errors: dict[str, tuple[str, ...]] = {}
         for name in self._work_ms:
             self.all_tasks.task(name, "cluster.work")
-        for call in dict.fromkeys(op.call for op in case.subject.ops if op.kind is OpKind.ENQUEUE):
+        for call in dict.fromkeys(op.call for op in case.subject.ops_of(TaskOp)):
             self._check_call(TaskCall.of(call))
         for fault in case.plan:
             self.version(fault.app)
@@ -300,7 +300,7 @@ class Declarations:
                 f"workers take the queues of the App's tasks: {', '.join(self.all_tasks.queues)}"
             )
 
-    def new_job(self, op: Op, call: TaskCall, name: str) -> tuple[NewJob, float]:
+    def new_job(self, op: TaskOp, call: TaskCall, name: str) -> tuple[NewJob, float]:
         """Return the job of an `enqueue` with this name, and the seconds that its caller waits."""
         return self.version(call.app).new_job(op, call, name)
 

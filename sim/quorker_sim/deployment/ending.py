@@ -19,7 +19,7 @@ from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
 from quorker_sim.cluster.cases.deployments.faults import ENDLESS_WAIT_MS
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import FetchOp, LockOp
 from quorker_sim.cluster.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
@@ -272,11 +272,11 @@ class Ending:
         lost = [name for name in self._stack.members if computers[name].cannot_rejoin]
         return fill("no restart brings {} back after the loss of its data", lane(lost[0])) if lost else ""
 
-    def _wait_of(self, number: int, op: Op) -> Left:
+    def _wait_of(self, number: int, op: LockOp | FetchOp) -> Left:
         who = lane(client_id(number))
         process = self._stack.processes_of_clients[number - 1]
         cut_off = "" if self._conditions.is_served(process) else "it is cut off"
-        if op.kind is OpKind.LOCK:
+        if isinstance(op, LockOp):
             return Left(fill("{} waits for the lock on {}", who, resource_of(op)), cut_off, [process])
         no_job = "" if self._is_offered() else "no offered job is left"
         return Left(fill("{} waits for a job to fetch", who), cut_off or no_job, [process])

@@ -12,7 +12,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.packing import Decoded
 from quorker_sim.cluster.cases.deployments.task_calls import COLLECTED, AppRefused, TaskCall
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import TaskOp
 
 NO_HANDLE: Final = "the call that makes its parent or its batch was not acknowledged"
 """Says why a call is skipped."""
@@ -62,11 +62,11 @@ class Handles:
     """Follows the calls of one run. Pass each `enqueue` to `take`, in the order of the file."""
 
     def __init__(self) -> None:
-        self._collected: list[Op] = []
+        self._collected: list[TaskOp] = []
         self._ids: dict[int, str] = {}  # as a `parent_id`
         self._answered = defaultdict[int, trio.Event](trio.Event)
 
-    def take(self, op: Op) -> list[Op]:
+    def take(self, op: TaskOp) -> list[TaskOp]:
         """Return the operations whose jobs this one enqueues: none inside the block of a batch,
         all of the block at its end, and otherwise its own."""
         self._collected.append(op)

@@ -30,7 +30,7 @@ from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.cluster.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
 from quorker_sim.cluster.cases.deployments.rules import Rule
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused, TaskCall
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, RuleOp, TaskOp
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, Version, WorkerCrash
 from quorker_sim.deployment.handles import NO_HANDLE, Enqueued, Handles, command_of, needed_by
@@ -143,7 +143,7 @@ class ScenarioClient(StackClient):
     runner = ScenarioRunner
     holder: ScenarioRunner
 
-    def enqueue_all(self, ops: Sequence[Op], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
+    def enqueue_all(self, ops: Sequence[TaskOp], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
         """Enqueue the jobs of these operations with one command."""
         workload = self.holder.workload
         made = [self._order(op, call) for op, call in zip(ops, calls, strict=True)]
@@ -162,7 +162,7 @@ class ScenarioClient(StackClient):
             self._process.at_end.append(partial(workload.handles.settle, calls))
         self.submit(command, round(max(seconds for _, _, seconds in made) * 1000), on_answer)
 
-    def _order(self, op: Op, call: TaskCall) -> tuple[Order, NewJob, float]:
+    def _order(self, op: TaskOp, call: TaskCall) -> tuple[Order, NewJob, float]:
         """Return the order of an `enqueue`, its job, and the seconds that its caller waits."""
         workload = self.holder.workload
         self._ordered += 1
@@ -253,9 +253,9 @@ class ScenarioWorkload(CommandWorkload):
         return [number for number, each in enumerate(self._computers, 1) if not each.is_retired]
 
     def perform(self, op: Op) -> None:
-        if op.kind is OpKind.SET_RULE:
+        if isinstance(op, RuleOp):
             self._perform_as(op, lambda client: client.set_rule(Rule.of(op.call)))
-        elif op.kind is not OpKind.ENQUEUE:
+        elif not isinstance(op, TaskOp):
             super().perform(op)
         elif ops := self.handles.take(op):
             calls = [TaskCall.of(each.call) for each in ops]
@@ -279,12 +279,12 @@ class ScenarioWorkload(CommandWorkload):
             self._world.end()
         return True
 
-    def _enqueue(self, ops: Sequence[Op], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
+    def _enqueue(self, ops: Sequence[TaskOp], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
         if not self._perform_as(ops[-1], lambda client: client.enqueue_all(ops, calls, ids)):
             self.handles.settle(calls)
 
     async def _enqueue_later(
-        self, scope: trio.CancelScope, ops: Sequence[Op], calls: Sequence[TaskCall]
+        self, scope: trio.CancelScope, ops: Sequence[TaskOp], calls: Sequence[TaskCall]
     ) -> None:
         with scope:
             ids = await self.handles.ids_for(calls)

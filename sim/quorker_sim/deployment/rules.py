@@ -12,7 +12,7 @@ from quorker_core.jobs.tenants.rule_table import GROUP_END
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.deployments.rules import Rule
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
-from quorker_sim.cluster.cases.operations import OpKind
+from quorker_sim.cluster.cases.operations import RuleOp
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_transport.connection import Connection
 
@@ -21,7 +21,7 @@ ACTOR: Final = "operator"
 
 
 def rules_of(case: Case[Deployment]) -> list[Rule]:
-    of_ops = (op.call for op in case.subject.ops if op.kind is OpKind.SET_RULE)
+    of_ops = (op.call for op in case.subject.ops_of(RuleOp))
     return [*map(Rule.of, dict.fromkeys([*case.subject.deployment.rules, *of_ops]))]
 
 

@@ -21,7 +21,7 @@ import trio
 
 from quorker.client.gateway import async_library
 from quorker_core.errors import Unknown
-from quorker_sim.cluster.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.lease_situations import Disruption
 from quorker_sim.stack_engine.process import Process
 from quorker_sim.world.kernel import ignore
 
@@ -43,7 +43,7 @@ def cancellable[T](
         return start
 
     def on_cancel(moment: int, waiting: object) -> None:
-        process.on_disruption(Trouble.CANCELLED)
+        process.on_disruption(Disruption.CANCELLED)
         before()
         process.world.note("fault client-cancel")
         words = f"cancels a call at the {'start' if moment % 2 else 'end'} of its wait {(moment + 1) // 2}"

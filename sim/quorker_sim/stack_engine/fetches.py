@@ -8,7 +8,7 @@ import trio
 from quorker_core.errors import OperationError
 from quorker_core.session_terms import Resolve
 from quorker_sim.client_requests.scripts import OFFERED, POLL_MS, settlement
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import PATIENCE_MS, FetchOp
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import LeaseLost
 from quorker_transport.hangfire_api.storage import StorageConnection
@@ -22,11 +22,11 @@ class FetchWatcher(Protocol):
         """Record that a call begins, and return the function that records its answer."""
         ...
 
-    def on_fetch_held(self, op: Op, job: LeasedJob) -> None: ...
+    def on_fetch_held(self, op: FetchOp, job: LeasedJob) -> None: ...
     def on_fetch_left(self, job: LeasedJob, *, is_lost: bool) -> None: ...
 
 
-async def hold_fetch(connection: Connection, op: Op, work_ms: int, watcher: FetchWatcher) -> None:
+async def hold_fetch(connection: Connection, op: FetchOp, work_ms: int, watcher: FetchWatcher) -> None:
     """Fetch a job, work on it, and settle it. `work_ms` applies if the operation has no `work`."""
     record = watcher.begin_call(op.kind, "FetchNext")
     try:
@@ -37,7 +37,7 @@ async def hold_fetch(connection: Connection, op: Op, work_ms: int, watcher: Fetc
         then = op.then if await _work(job, op, op.work_ms or work_ms, watcher) else "requeue"
         if command := settlement(then, job.job_id, job.token):
             record = watcher.begin_call(then, type(command).__name__)
-            record(await connection.submit(command, timeout=op.patience_ms / 1000), None)
+            record(await connection.submit(command, timeout=PATIENCE_MS / 1000), None)
     except OperationError as error:
         record(None, error)
 
@@ -53,7 +53,7 @@ async def _next_job(storage: StorageConnection, wait_ms: int) -> LeasedJob | Non
     return None
 
 
-async def _work(job: LeasedJob, op: Op, work_ms: int, watcher: FetchWatcher) -> bool:
+async def _work(job: LeasedJob, op: FetchOp, work_ms: int, watcher: FetchWatcher) -> bool:
     """Work on the job, and return False if the holder knows that it has lost the lease."""
     stop = trio.CancelScope()
     try:

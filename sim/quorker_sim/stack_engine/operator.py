@@ -14,7 +14,7 @@ from quorker_core.member import restore
 from quorker_core.member.membership_changes import Action, MemberChange, table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT, Position
 from quorker_core.timing import CALL_SECONDS
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind, SwapOp
 from quorker_sim.cluster.cases.variants import changes_versions
 from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.stack_engine.backups import restore_cluster, take_backup
@@ -159,18 +159,18 @@ class Operator:
 
     def takes(self, op: Op) -> bool:
         """Queue the operation if it is a membership change, and return whether it is one."""
-        if op.kind in OF_MEMBERSHIP:
+        if isinstance(op, MemberOp):
             self.plan(partial(self._change_members, op))
-        return op.kind in OF_MEMBERSHIP
+        return isinstance(op, MemberOp)
 
-    async def _change_members(self, op: Op) -> None:
+    async def _change_members(self, op: MemberOp) -> None:
         if op.kind is OpKind.REMOVE:
             await self._remove(op.node)
         elif op.kind is OpKind.ADD_VOTER and member_id(op.node) in self._stack.members:
             await self._change(MemberChange(Action.PROMOTE, op.node))
         else:
             await self._add(op.node, stays_learner=op.kind is OpKind.ADD_LEARNER)
-        if op.kind is OpKind.SWAP and member_id(op.node) in self._stack.members:
+        if isinstance(op, SwapOp) and member_id(op.node) in self._stack.members:
             await self._wait_for_votes()
             await self._remove(op.replaces)
 

@@ -21,7 +21,7 @@ from quorker_sim.client_requests.enqueues import EnqueuingClient
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead, unrecorded
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, Requests, StoreRequests
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind, SendOp
+from quorker_sim.cluster.cases.operations import QUEUES, FetchOp, LockOp, Op, OpKind, SendOp
 from quorker_sim.cluster.stories.narration.naming import caller_in
 from quorker_sim.cluster.stories.words import asked_about, asked_to, format_record
 from quorker_sim.oracles.applied_entries import Order
@@ -66,7 +66,7 @@ class StackClient(EnqueuingClient):
         self.seen = self.open_calls = 0
         self.takes_jobs = self._knobs.clients - number >= self._knobs.visitors
         self.declares_tasks = self._is_open = False
-        self.store_requests: StoreRequests = _RealReads(self, case)
+        self.store_requests: StoreRequests = _StackReads(self, case)
         groups = [self.store_requests, *(kind(self, case) for kind in self.more_requests)]
         self._ways = {kind: way for group in groups for kind, way in group.ways().items()}
         self._ways[OpKind.ENQUEUE] = self.enqueue
@@ -99,7 +99,7 @@ class StackClient(EnqueuingClient):
             self.submit(c.SetLimits(limits.values()), OUTCOME_MS)
 
     @property
-    def waits(self) -> list[Op]:
+    def waits(self) -> list[LockOp | FetchOp]:
         """Return the fetches and locks that wait to be granted."""
         return [*self.holder.waits.values()]
 
@@ -136,9 +136,9 @@ class StackClient(EnqueuingClient):
         self.recorder.perform(op.kind, act or partial(self._perform, op))
 
     def _perform(self, op: Op) -> None:
-        if op.kind is OpKind.LOCK:
+        if isinstance(op, LockOp):
             self._wait_and_hold(op, partial(self.holder.lock, op, self.recorder.begin("AcquireLock")))
-        elif op.kind is OpKind.FETCH and self._knobs.reliable:
+        elif isinstance(op, FetchOp) and self._knobs.reliable:
             self._wait_and_hold(op, partial(hold_fetch, self._cluster, op, self._knobs.work_ms, self.holder))
         elif op.kind is OpKind.CLOSE:
             self._process.stop(RESTART_SECONDS)
@@ -146,7 +146,7 @@ class StackClient(EnqueuingClient):
             with running_on(self._process.machine):
                 self._ways[op.kind](op)
 
-    def _wait_and_hold(self, op: Op, hold: Callable[[], Awaitable[None]]) -> None:
+    def _wait_and_hold(self, op: LockOp | FetchOp, hold: Callable[[], Awaitable[None]]) -> None:
         async def noted() -> None:
             self.holder.waits[id(op)] = op
             await hold()
@@ -181,7 +181,7 @@ class StackClient(EnqueuingClient):
             self._session.worker.change(QUEUES, self._knobs.slots if self.takes_jobs else 0)
 
     def send_query(self, query: SimQuery) -> bool:
-        raise NotImplementedError  # `_RealReads` calls `read` instead.
+        raise NotImplementedError  # `_StackReads` calls `read` instead.
 
     def on_grant(self, grant: JobGrant) -> None:
         self._session.on_grants([grant])
@@ -257,7 +257,7 @@ class StackClient(EnqueuingClient):
         return answer.value
 
 
-class _RealReads(StoreRequests):
+class _StackReads(StoreRequests):
     """Sends the reads of operations through the real connection."""
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:

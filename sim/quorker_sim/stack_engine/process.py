@@ -14,7 +14,7 @@ from quorker_core.disk.filesystem import DiskFull
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.errors import StorageFailed
 from quorker_core.wire.instance import INSTANCE_BYTES
-from quorker_sim.cluster.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.lease_situations import Disruption
 from quorker_sim.stack_engine.computers import Computer
 from quorker_sim.stack_engine.data_directory import Directory
 from quorker_sim.stack_engine.history_disk import HistoryDisk
@@ -64,7 +64,7 @@ class Process(Endpoint):
         self._is_in_thread = False
         self.is_syncing = False  # whether the event loop waits for a sync; see `MemberProcess`
         self.is_paused = False  # whether a fault has frozen the process
-        self.on_disruption: Callable[[Trouble], None] = lambda _: None
+        self.on_disruption: Callable[[Disruption], None] = lambda _: None
         self.on_moment: Callable[[int, int], None] = lambda _called_ns, _moment: None  # of a cancellable call
         self.before_call: dict[str, Callable[[], None]] = {}  # runs once before the named file operation
         self._last_disk_call = trio.Event()
@@ -150,7 +150,7 @@ class Process(Endpoint):
         """Ask the process to shut down, as SIGTERM does."""
         self.restart_seconds = restart_seconds
         self.stopped_at = min(self.stopped_at, self.world.seconds())
-        self.on_disruption(Trouble.SHUT_DOWN)
+        self.on_disruption(Disruption.SHUT_DOWN)
         self.stopping.set()
 
     def freeze(self) -> None:
@@ -249,7 +249,7 @@ class Process(Endpoint):
 
     async def dial(self, port: int) -> Socket:
         socket = await super().dial(port)
-        self.on_disruption(Trouble.RECONNECTED)
+        self.on_disruption(Disruption.RECONNECTED)
         return socket
 
     def lock_directory(self, root: str) -> Directory:

@@ -25,7 +25,7 @@ from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import later_workers
 from quorker_sim.cluster.cases.knobs import JobsKnobs, lowest_served
-from quorker_sim.cluster.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.lease_situations import Disruption
 from quorker_sim.cluster.cases.stack_times import lease_ms_of, member_lease_ms_of
 from quorker_sim.stack_engine.computers import Computer, Harm
 from quorker_sim.stack_engine.oracles.conditions import Conditions
@@ -131,7 +131,7 @@ class Stack:
     def _on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         self.committed += 1
         if any(before.term < entry.term for before in self.log.entries[-2:-1]) and len(self.members) > 1:
-            self.leases.situations.on_disruption(Trouble.NEW_LEADER)
+            self.leases.situations.on_disruption(Disruption.NEW_LEADER)
             self.world.note("new leader committed")
         if entry.kind in CONFIG_KINDS:
             table = table_in(self.log.store)
@@ -353,7 +353,7 @@ class Stack:
         if self._stores.get(process.name) is not (store := node.replica.store):  # from a snapshot
             self._stores[process.name] = store
             process.history.made_after = store.history.last
-            process.on_disruption(Trouble.SNAPSHOT)
+            process.on_disruption(Disruption.SNAPSHOT)
         has_diverged = process.computer.harm.diverged_at > 0
         log.observe(node.replica, has_diverged=has_diverged, is_ahead=process.is_ahead)
 

@@ -12,7 +12,7 @@ import trio
 
 from quorker_core.errors import OperationError
 from quorker_core.member.membership_changes import Action, MemberChange
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import MemberOp
 from quorker_sim.stack_engine.operator import POLL_SECONDS, Operator
 from quorker_sim.stack_engine.oracles.member_changes import (
     AS_ASKED,
@@ -42,7 +42,7 @@ def is_cut_off(world: StackWorld) -> bool:
 class TrialOperator(Operator):
     _draw: Stream  # for the current change
 
-    async def _change_members(self, op: Op) -> None:
+    async def _change_members(self, op: MemberOp) -> None:
         self._draw = draw = Stream(self._world.case.seed, "member change", op.at_ns)
         await self._ask_the_impossible(draw)
         await super()._change_members(op)

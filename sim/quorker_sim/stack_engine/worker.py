@@ -27,7 +27,7 @@ from quorker_sim.client_requests.enqueues import POISON, RETRIES, is_cut_short
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.client_requests.scripts import disturbs_fetches, lock_wait_ms, resource_of
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
-from quorker_sim.cluster.cases.operations import QUEUES, Op
+from quorker_sim.cluster.cases.operations import QUEUES, FetchOp, LockOp
 from quorker_sim.cluster.stories.facts import name_in
 from quorker_sim.cluster.stories.holders import fetch_of, lock_on
 from quorker_sim.stack_engine.app_support import Members
@@ -77,7 +77,9 @@ class TaskRunner(Holder):
     ) -> None:
         super().__init__(number, process, connection, checks.leases)
         self.running: list[JobGrant] = []
-        self.waits: dict[int, Op] = {}  # the fetches and locks that are not granted yet, by their `id`
+        self.waits: dict[
+            int, LockOp | FetchOp
+        ] = {}  # the fetches and locks that are not granted yet, by their `id`
         self.begun: set[int] = set()  # the tokens of all jobs, fetches and locks that it has used
         self.sent_past: set[type[Command]] = set()  # the kinds of commands that operations sent themselves
         self.name = name  # by which an operator pauses the worker
@@ -178,7 +180,7 @@ class TaskRunner(Holder):
     def begin_call(self, kind: str, request: str) -> Resolve:
         return self._recorder.begin(request, kind)
 
-    def on_fetch_held(self, op: Op, job: LeasedJob) -> None:
+    def on_fetch_held(self, op: FetchOp, job: LeasedJob) -> None:
         self.waits.pop(id(op), None)
         self.begun.add(job.token)
         self._recorder.on_work(job.token, (op.work_ms or self._knobs.work_ms) * MS)
@@ -193,7 +195,7 @@ class TaskRunner(Holder):
         let_go = self.let_go_of_timed if job.token in self.tokens else self._leases.beliefs.let_go
         let_go(fetch_of(job.job_id), job.token)
 
-    async def lock(self, op: Op, record: Resolve) -> None:
+    async def lock(self, op: LockOp, record: Resolve) -> None:
         """Take a lock, and hold it for a while or until it is reported as lost."""
         resource = resource_of(op)
         tokens = list[int]()

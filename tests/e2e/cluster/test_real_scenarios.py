@@ -37,7 +37,17 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_targets import links_across, links_cut_by
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, EnqueueOp, LockOp, Op, OpKind, RecurOp
+from quorker_sim.cluster.cases.operations import (
+    OF_MEMBERSHIP,
+    RECORDS,
+    EnqueueOp,
+    LockOp,
+    Op,
+    OpKind,
+    RecurOp,
+    new_op,
+    op_with,
+)
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.files.codec import slots_of_op
 from quorker_sim.cluster.files.real_processes import (
@@ -257,15 +267,15 @@ def test_clients_get_worker_processes_if_the_scenario_does_something_to_them() -
 
 def test_scenario_key_that_real_runs_do_not_know_is_refused() -> None:
     @dataclass(frozen=True, slots=True)
-    class NewOp(Op):
+    class NewOp(EnqueueOp):
         colour: str = ""
 
     @dataclass(frozen=True, slots=True)
     class NewKnobs(JobsKnobs):
         mood: int = 0
 
-    require_possible(Scenario("mine", Case(JobsOnCore(jobs=NewKnobs(), ops=(NewOp(0, OpKind.ENQUEUE, 1),)))))
-    case = Case(JobsOnCore(jobs=NewKnobs(mood=1), ops=(NewOp(0, OpKind.ENQUEUE, 1, colour="red"),)))
+    require_possible(Scenario("mine", Case(JobsOnCore(jobs=NewKnobs(), ops=(NewOp(0, 1),)))))
+    case = Case(JobsOnCore(jobs=NewKnobs(mood=1), ops=(NewOp(0, 1, colour="red"),)))
     with pytest.raises(InvalidInput, match=r"the key ops\.enqueue\.colour \(.*\); the key jobs\.mood"):
         require_possible(Scenario("mine", case))
 
@@ -299,7 +309,7 @@ async def calls_of(op: Op) -> list[object]:
 @pytest.mark.trio
 @pytest.mark.parametrize("kind", sorted(OPS.keys() - OF_MEMBERSHIP))
 async def test_clients_perform_each_operation_that_the_rule_accepts(kind: OpKind, autojump_clock) -> None:
-    assert await calls_of(Op(0, kind, 1))
+    assert await calls_of(new_op(0, kind, 1))
 
 
 @pytest.mark.trio
@@ -308,7 +318,8 @@ async def test_each_supported_scenario_key_changes_what_a_client_does(
     kind: OpKind, key: str, autojump_clock
 ) -> None:
     slot = next(slot for slot in slots_of_op(kind) if slot.key == key)
-    plain = Op(0, kind, 1, unique=key == "key", act="cron" if key == "cron" else "every")
+    options = {"unique": key == "key", "act": "cron" if key == "cron" else "every"}
+    plain = op_with(RECORDS[kind], {"at_ns": 0, "kind": kind, "node": 1, **options})
     others = {bool: not slot.default, str: "* * * * *"}
     other = slot.words[1] if slot.words else others.get(slot.kind) or slot.default + 1
     assert await calls_of(plain) == await calls_of(plain)

@@ -6,7 +6,7 @@ import pytest
 
 from quorker_sim import run
 from quorker_sim.cluster.files.real_processes import obstacles
-from quorker_sim.cluster.stories.facts import ledger_of
+from quorker_sim.cluster.stories.holders import ledger_of
 from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.runner import any_case as runs
 from quorker_sim.scenario_files.scenario import parse

@@ -16,7 +16,7 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
-from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, Op, OpKind, UseOp
+from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, OpKind, UseOp, new_op
 from quorker_sim.cluster.cases.subjects import JobsOnStack, OnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import check_keys
@@ -145,7 +145,7 @@ def test_every_supported_fault_and_operation_runs():
     ]
     kinds = sorted({*OPS} - {OpKind.SPREAD})  # SPREAD alone would take a second
     ops = tuple(
-        Op((700 + 10 * at) * MS, kind, 2 if kind is OpKind.CLOSE else 1) for at, kind in enumerate(kinds)
+        new_op((700 + 10 * at) * MS, kind, 2 if kind is OpKind.CLOSE else 1) for at, kind in enumerate(kinds)
     )
     disk = replace(THREE.disk, files=True)
     case = changed(THREE, chaos_ns=1_400 * MS, disk=disk, plan=tuple(plan), ops=ops, restores=False)

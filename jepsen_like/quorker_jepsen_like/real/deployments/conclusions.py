@@ -17,7 +17,6 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.faults import RENEWALS
 from quorker_sim.cluster.cases.deployments.vocabulary import OPS
-from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.cluster.stories.holders import ledger_of
 from quorker_sim.experiments.experiment import Run
@@ -96,9 +95,9 @@ class Tolerance(NamedTuple):
     lease: float
 
     @classmethod
-    def of(cls, case: Case) -> Tolerance:
+    def of(cls, case: Case[Deployment]) -> Tolerance:
         outage = case.subject.election_timeout_ms / 1000 + BUSY_SECONDS
-        return cls(outage, outage + (case.subject.jobs or JobsKnobs()).ttl_ms / 1000 / RENEWALS)
+        return cls(outage, outage + case.subject.jobs.ttl_ms / 1000 / RENEWALS)
 
     def __str__(self) -> str:
         return f"outages may differ by {self.outage:.1f} s, and the times of leases by {self.lease:.1f} s"
@@ -185,7 +184,8 @@ def _until_real_end(scenario: Scenario, simulated: Run, real: Conclusions) -> Co
     if predicted.states == real.states or not is_near:
         return predicted
     deployment = replace(case.subject.deployment, until_ms=round(1000 * real.end))
-    as_long = replace(scenario, case=scenario.case.changed(deployment=deployment))
+    subject = replace(scenario.case.of(Deployment).subject, deployment=deployment)
+    as_long = replace(scenario, case=scenario.case.with_subject(subject))
     return conclusions_of(simulate(as_long, case.seed))
 
 

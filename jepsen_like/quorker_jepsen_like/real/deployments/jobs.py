@@ -47,11 +47,9 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.cluster.files.codec import from_table, to_table
+from quorker_sim.cluster.files.cluster_format import CLUSTER_FORMAT
 from quorker_sim.deployment.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
 from quorker_sim.deployment.users_app import import_app
-from quorker_sim.scenario_files.case_codec import RAW
 from quorker_transport.connection import Connection
 
 RealRun = Callable[[RegisteredTask, GrantedJob, None], Awaitable[Done | Failure]]
@@ -70,13 +68,12 @@ class JobOrders:
         """Leave out the operations, which the runner sends one by one."""
         knobs = replace(case.subject.deployment, folder=str(Path(case.subject.deployment.folder).resolve()))
         self.folder.mkdir(parents=True)
-        (self.folder / "case").write_text(
-            json.dumps(to_table(CaseKeys.of(case.changed(ops=(), deployment=knobs)), RAW))
-        )
+        without_ops = case.with_subject(replace(case.subject, ops=(), deployment=knobs))
+        (self.folder / "case").write_text(json.dumps(CLUSTER_FORMAT.write_token(without_ops)))
 
     def read_case(self) -> Case[Deployment]:
         table = json.loads((self.folder / "case").read_text())
-        return from_table(CaseKeys, table, "case", RAW).case.of(Deployment)
+        return CLUSTER_FORMAT.read_token(table, "case").of(Deployment)
 
     def install(self, process: str, app: str) -> None:
         """Let a process start with this version of the App from now on."""

@@ -11,7 +11,8 @@ from typing import Final
 
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.real.clients import CallLog
-from quorker_sim.cluster.stories.facts import CALL_HEADER
+from quorker_sim.cluster.stories.facts import CALL_HEADER, facts_of
+from quorker_sim.cluster.stories.holders import ledger_of
 from quorker_sim.stories.names import job_letter
 from quorker_sim.stories.story import Story
 
@@ -36,14 +37,15 @@ def _of_operations(
     by_number |= {int(each[CALL_HEADER]): job for job, each in started.items() if CALL_HEADER in each}
     for op, numbers in record.numbers_of_ops.items():
         real = sorted(by_number[number] for number in numbers if number in by_number)
-        same = sorted({job for ids in simulated.facts.jobs_of_ops.get(op, ()) for job in ids})
+        same = sorted({job for ids in facts_of(simulated).jobs_of_ops.get(op, ()) for job in ids})
         yield from zip(real, same, strict=False)
     offered = (job for call in simulated.calls if call.kind == "offer" for job in call.jobs)
     yield from zip(sorted(record.offered), sorted(map(str, offered)), strict=False)
 
 
 def _of_slots(simulated: Story, started: Mapping[str, Headers]) -> Iterator[tuple[str, str]]:
-    created = simulated.ledger.created if simulated.ledger else {}
+    ledger = ledger_of(simulated)
+    created = ledger.created if ledger else {}
     slots = _slots({job: dict(spec.headers) for job, (_, spec) in created.items()})
     for real, schedule, slot_wt in _slots(started):
         for same, other, other_wt in slots:

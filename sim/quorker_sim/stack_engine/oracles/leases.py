@@ -17,6 +17,7 @@ from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.lease_situations import DISTURBING, Stake
+from quorker_sim.cluster.cases.operations import UseOp
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT, Beliefs
@@ -204,7 +205,7 @@ def _spares_leases(case: Case[OnStack]) -> bool:
     is_usual = all(
         jobs.ttl_ms >= each.session_ttl_ms for name, each in TIMINGS.items() if name == jobs.timing
     )
-    is_disturbed = any(op.action in DISTURBING for op in case.subject.ops)
+    is_disturbed = any(op.action in DISTURBING for op in case.subject.ops_of(UseOp))
     return (
         is_usual
         and case.subject.voters >= 3

@@ -20,7 +20,7 @@ from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind
 from quorker_core.jobs.store import JobStore
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
 from quorker_sim.cluster.cases.coverage import LATE_WORK
-from quorker_sim.cluster.cases.operations import OpKind
+from quorker_sim.cluster.cases.operations import FetchOp, LockOp
 from quorker_sim.cluster.cases.promised_times import (
     FAST_SECONDS,
     SETTLE_SECONDS,
@@ -145,7 +145,7 @@ def _leases_of(store: JobStore, holder: TaskRunner, kinds: Container[LeaseKind])
 
 
 def _waits_for_fetches(store: JobStore, holder: TaskRunner) -> Iterator[Wait]:
-    fetches = [number for number, op in holder.waits.items() if op.kind is OpKind.FETCH]
+    fetches = [number for number, op in holder.waits.items() if isinstance(op, FetchOp)]
     if FetchNext in holder.sent_past or not fetches:
         return
     what = Phrase(f"{holder.lane} waits to fetch a job that is there", who=holder.lane)
@@ -160,7 +160,7 @@ def _waits_for_locks(store: JobStore, holder: TaskRunner) -> Iterator[Phrase]:
     if AcquireLock in holder.sent_past:
         return
     for op in holder.waits.values():
-        if op.kind is not OpKind.LOCK:
+        if not isinstance(op, LockOp):
             continue
         resource = resource_of(op)
         lock = store.locks.get(resource)

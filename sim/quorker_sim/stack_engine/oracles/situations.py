@@ -7,23 +7,23 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.faults import FaultKind
-from quorker_sim.cluster.cases.lease_situations import Held, Stake, Trouble, name_of
+from quorker_sim.cluster.cases.lease_situations import Disruption, Held, Stake, name_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT
 from quorker_sim.stack_engine.oracles.holdings import Holdings
 from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.world import StackWorld
 
 DISRUPTIONS: Final = {
-    FaultKind.CLIENT_ISOLATE: Trouble.CUT_OFF,
-    FaultKind.CLIENT_PAUSE: Trouble.FROZEN,
-    FaultKind.CLIENT_CRASH: Trouble.KILLED,
+    FaultKind.CLIENT_ISOLATE: Disruption.CUT_OFF,
+    FaultKind.CLIENT_PAUSE: Disruption.FROZEN,
+    FaultKind.CLIENT_CRASH: Disruption.KILLED,
 }
 AFTER_FAULTS: Final = (
-    Trouble.RECONNECTED,
-    Trouble.NEW_LEADER,
-    Trouble.NO_LEADER,
-    Trouble.SNAPSHOT,
-    Trouble.LONG_OUTAGE,
+    Disruption.RECONNECTED,
+    Disruption.NEW_LEADER,
+    Disruption.NO_LEADER,
+    Disruption.SNAPSHOT,
+    Disruption.LONG_OUTAGE,
 )
 """These disruptions count for what was held when an earlier fault began, because a worker keeps a
 prefetched job for less time than an election takes."""
@@ -43,7 +43,7 @@ class Situations:
         self._at_entry: dict[int, Held] = {}
         self._answered_at: dict[int, float] = {}  # when each session last had a command committed
 
-    def on_disruption(self, disruption: Trouble, process: Process | None = None) -> None:
+    def on_disruption(self, disruption: Disruption, process: Process | None = None) -> None:
         """Note a disruption of this process, or of all processes."""
         for holder in self._living(process):
             held = self._at_fault.get(holder, set()) if disruption in AFTER_FAULTS else self._held_by(holder)
@@ -51,7 +51,7 @@ class Situations:
 
     def on_leader(self, *, exists: bool) -> None:
         if self._has_leader and not exists and not self._world.is_over:
-            self.on_disruption(Trouble.NO_LEADER)
+            self.on_disruption(Disruption.NO_LEADER)
         self._has_leader = exists
 
     def on_fault(self, kind: FaultKind, process: Process) -> None:
@@ -81,7 +81,7 @@ class Situations:
             elif isinstance(news, Cancellation) and news.reason != TIMED_OUT and news.token in self._at_entry:
                 held = self._at_entry[news.token]
                 has_started = held is Held.ARRIVING and news.token not in self.unstarted
-                self._note({Held.RUNNING if has_started else held}, Trouble.CANCELLED)
+                self._note({Held.RUNNING if has_started else held}, Disruption.CANCELLED)
         self._at_entry = {token: held for each in self._living() for token, held in self._jobs_of(each)}
         answered = {session for session, _, _ in outcome.replies if session in store.sessions}
         for holder in self._living():
@@ -93,7 +93,7 @@ class Situations:
         now = self._world.seconds()
         session = self._store.sessions[holder.session_id]
         if now - self._answered_at.get(session.id, now) > max(holder.call_seconds, session.ttl_ms / 2 / 1000):
-            self.on_disruption(Trouble.LONG_OUTAGE, holder.process)
+            self.on_disruption(Disruption.LONG_OUTAGE, holder.process)
         self._answered_at[session.id] = now
 
     def on_expired(self, token: int) -> None:
@@ -122,7 +122,7 @@ class Situations:
             elif lease.session == holder.session_id and token in self.unstarted:
                 yield token, self.unstarted[token]
 
-    def _note(self, held: set[Held], disruption: Trouble) -> None:
+    def _note(self, held: set[Held], disruption: Disruption) -> None:
         for each in sorted(held):
             self._world.note(name_of(each, disruption))
         if Held.LENDING in held:

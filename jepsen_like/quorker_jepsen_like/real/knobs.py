@@ -1,0 +1,17 @@
+"""Reads the settings that only some kinds of cases have."""
+
+from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
+from quorker_sim.cluster.cases.subjects import Members, OnStack, WithClients
+
+
+def jobs_of(case: Case[Members]) -> JobsKnobs | None:
+    """Return the table `[jobs]`, or None for Raft without a job store."""
+    return case.subject.jobs if isinstance(case.subject, WithClients) else None
+
+
+def written_election_ms(case: Case[Members]) -> int:
+    """Return `raft.election` of the scenario, even if the stack engine would not use it."""
+    if isinstance(case.subject, OnStack):
+        return case.subject.election_ms or RaftKnobs().election_ms
+    return case.subject.election_timeout_ms

@@ -3,8 +3,6 @@
 `regressions` has the others as scenarios: `quorker sim run tests/sim/regressions/NAME.toml`.
 """
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The docstring of `quorker_sim.core_engine` lists the stand-ins, and their files exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -6,6 +6,7 @@ from quorker_sim.cluster.cases.operations import UseOp
 from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 
 
 def using(*actions, seed=0, voters=1, every_ms=60, **more):
@@ -14,6 +15,6 @@ def using(*actions, seed=0, voters=1, every_ms=60, **more):
         UseOp((1_100 + every_ms * at) * MS, 1, action=action, draw=at) for at, action in enumerate(actions)
     ]
     case = Case(BuiltInApp(voters=voters, jobs=JobsKnobs(clients=1, colocated=0, slots=4)), seed, chaos_ns=ops[-1].at_ns + 200 * MS, calm_ns=30_000 * MS)  # fmt: skip
-    case = case.changed(**{**more, "ops": by_time([*ops, *more.get("ops", ())])})
+    case = changed(case, **{**more, "ops": by_time([*ops, *more.get("ops", ())])})
     check_case(case, "case")
     return case

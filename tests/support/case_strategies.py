@@ -5,8 +5,6 @@ shrinks to a few short faults and default settings. Expanding seeds is ten times
 strategies for tests that need a readable counterexample.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import fields, replace
 from functools import cache
@@ -21,8 +19,8 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs, SizeKnobs
-from quorker_sim.cluster.cases.numbered_ops import parts_of
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
+from quorker_sim.cluster.cases.numbered_ops import DRAWN, PARTS, Parts
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, RECORDS, DrawnOp, Op, OpKind, new_op
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.cases.variants import VOTERS_MIN
 from quorker_sim.cluster.files.limits import OF_BARE_MEMBERS
@@ -153,7 +151,7 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
         voters=voters, spares=spares, raft=raft, ops=by_time(draw(st.lists(requested, max_size=ops_max)))
     )
     case = Case(
-        JobsOnCore.like(subject, jobs=jobs) if has_jobs else subject,
+        replace(JobsOnCore.like(subject), jobs=jobs) if has_jobs else subject,
         seed=draw(st.integers(0, SEED_MAX)),
         chaos_ns=chaos_ms * MS,
         calm_ns=(30 if has_jobs else 10) * SECOND,
@@ -166,24 +164,29 @@ def _troubled(draw: st.DrawFn, case: Case) -> Case:
     """Return the case with drawn faults and settings, and perhaps a steady phase if the cluster
     allows one."""
     steady = draw(st.booleans()) and case.subject.voters >= VOTERS_MIN and not case.subject.spares
+    has_jobs = isinstance(case.subject, JobsOnCore)
     disk = draw(_knobs(DiskKnobs))
-    kinds = kinds_of_faults(
-        jobs=case.subject.jobs is not None, files=disk.files, spares=case.subject.spares, steady=steady
-    )
+    kinds = kinds_of_faults(jobs=has_jobs, files=disk.files, spares=case.subject.spares, steady=steady)
     plan = draw(st.lists(faults(kinds, len(case.nodes), case.chaos_ns // MS), max_size=FAULTS_MAX))
     is_damaged = any(rule_of(fault.kind).of in ("files", "losses") for fault in plan)
     dead_max = 0 if steady or is_damaged or case.subject.spares else (case.subject.voters - 1) // 2
-    case = case.changed(
-        raft=replace(case.subject.raft, pre_vote=True, check_quorum=True) if steady else case.subject.raft,
+    case = replace(
+        case,
+        subject=replace(
+            case.subject,
+            raft=replace(case.subject.raft, pre_vote=True, check_quorum=True)
+            if steady
+            else case.subject.raft,
+            machine=draw(_knobs(MachineKnobs)),
+            sizes=draw(_knobs(SizeKnobs)) if has_jobs else SizeKnobs(),
+            dead_in_calm=min(dead_max, draw(st.integers(0, 2))),
+            thorough=draw(st.booleans()),
+            steady=steady,
+        ),
         network=draw(_knobs(NetworkKnobs)),
         disk=disk,
-        machine=draw(_knobs(MachineKnobs)),
-        sizes=draw(_knobs(SizeKnobs)) if case.subject.jobs else SizeKnobs(),
         plan=by_time(plan),
         traps=tuple(draw(st.lists(_TRAPS, max_size=TRAPS_MAX))),
-        dead_in_calm=min(dead_max, draw(st.integers(0, 2))),
-        thorough=draw(st.booleans()),
-        steady=steady,
     )
     return without_idle_faults(case)
 
@@ -207,14 +210,23 @@ def _draw_ops(
     kinds: tuple[OpKind, ...], chaos_ms: int, node: st.SearchStrategy[int]
 ) -> st.SearchStrategy[Op]:
     at = instants(chaos_ms)
-    by_kind = {kind: st.builds(Op, at, st.just(kind), node, **details_of(kind, node)) for kind in kinds}
+    by_kind = {kind: st.builds(op_of, at, st.just(kind), node, **details_of(kind, node)) for kind in kinds}
     return st.sampled_from(kinds).flatmap(by_kind.__getitem__)
+
+
+def op_of(at_ns: int, kind: OpKind, node: int, **options: Any) -> Op:
+    return replace(new_op(at_ns, kind, node), **options)
+
+
+def parts_of(kind: OpKind) -> Parts:
+    """Return the options that a number encodes."""
+    return PARTS.get(kind, DRAWN if issubclass(RECORDS[kind], DrawnOp) else {})
 
 
 def details_of(kind: OpKind, node: st.SearchStrategy[int]) -> dict[str, st.SearchStrategy[object]]:
     """Return a separate strategy for each field of the operation, so that each field shrinks by
     itself."""
-    defaults = {each.name: each.default for each in fields(Op)}
+    defaults = {each.name: each.default for each in fields(RECORDS[kind])}
     found: dict[str, st.SearchStrategy[object]] = {}
     for name, (_, values) in parts_of(kind).items():
         if name == "replaces":

@@ -17,7 +17,10 @@ def drawn_log(seed, store, moves=STORE.ops_max, focus="", only=None):
     moves with other names are left out."""
     case = store_case(seed, moves, focus)
     kept = tuple(move for move in case.subject.moves if only is None or move.name in only)
-    return applied_log(case.changed(store=replace(case.subject.store, model=False), moves=kept), store)
+    return applied_log(
+        case.with_subject(replace(case.subject, store=replace(case.subject.store, model=False), moves=kept)),
+        store,
+    )
 
 
 def drawn_store(seed, moves=STORE.ops_max, **choice):

@@ -63,7 +63,7 @@ def score(
     """Generate bugs (mutants) in quorker, and measure the share that simulated runs find.
 
     Each mutant drops a condition, drops a statement or moves a bound. It lies in the core, or in
-    code of the transport or the worker that the real stack runs. No file is changed.
+    code of the transport or the worker that the stack engine runs. No file is changed.
 
     The default of 250 mutants takes about 5 CPU minutes. A mutant that changed nothing is not
     necessarily harmless: the digest of a run covers the times of events, the outcomes of log

@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import EnqueueOp, SendOp, patience_of
 from quorker_sim.cluster.stories.facts import PADDING, name_in
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 
@@ -29,7 +29,7 @@ def is_cut_short(grant: c.JobGrant, knobs: JobsKnobs, oracles: JobOracles) -> bo
 
 
 class EnqueuingClient(ABC):
-    """Enqueues jobs in the same way for simulated clients and for those of the real stack."""
+    """Enqueues jobs in the same way for simulated clients and for those of the stack engine."""
 
     id: int
     incarnation: int
@@ -42,28 +42,26 @@ class EnqueuingClient(ABC):
     def submit(self, command: c.Command, patience_ms: int, resolve: Resolve | None = None) -> None:
         """Send a command, and pass its value or error to `resolve`."""
 
-    def enqueue(self, op: Op) -> Order:
+    def enqueue(self, op: EnqueueOp | SendOp) -> Order:
         job, order = self.new_job(op)
 
         def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             self.on_enqueued((order,), value[0] if kind is c.EnqueueUnique and value else value, error)
 
         of_level_5 = c.EnqueueFollowUps if self._ordered % 4 == 3 else c.EnqueueUnique
-        kind = of_level_5 if op.asks_existed else c.EnqueueJobs
-        self.submit(kind((job,)), op.patience_ms, on_answer)
+        kind = of_level_5 if isinstance(op, EnqueueOp) and op.asks_existed else c.EnqueueJobs
+        self.submit(kind((job,)), patience_of(op), on_answer)
         return order
 
-    def new_job(self, op: Op) -> tuple[NewJob, Order]:
+    def new_job(self, op: EnqueueOp | SendOp) -> tuple[NewJob, Order]:
         """Return a new job, and the `Order` that tracks the outcome of enqueueing it. The oracles
         identify the job by its arguments."""
         self._ordered += 1
-        order = Order(shared=op.unique, work_ms=op.work_ms)
         payload = b"job %d.%d.%d" % (self.id, self.incarnation, self._ordered)
-        if op.kind is OpKind.SEND:
-            payload = PLAIN + payload
-        self.oracles.orders[payload] = order
-        if op.kind is OpKind.SEND:
-            return NewJob("task", payload, op.queue), order
+        if isinstance(op, SendOp):
+            order = self.oracles.orders[PLAIN + payload] = Order()
+            return NewJob("task", PLAIN + payload, op.queue), order
+        order = self.oracles.orders[payload] = Order(shared=op.unique)
         job = NewJob(
             POISON if op.poison else "task",
             payload + op.padding * PADDING,

@@ -13,7 +13,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.scripts import CREATE, enqueueing
 from quorker_sim.client_requests.store import OUTCOME_MS, K, Requester, Requests, Ways
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import DrawnOp, patience_of
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.world.randomness import Stream
 
@@ -57,13 +57,13 @@ class StorageApiRequests(Requests):
 
         self.submit(op, on_answer)
 
-    def read_job(self, op: Op) -> None:
+    def read_job(self, op: DrawnOp) -> None:
         """Read the data and parameters of a job."""
         self.client.store_requests.query("job", self._some_job(op.draw >> 1), linearizable=bool(op.draw & 1))
 
     # ------------------------------------------------------------------ as Hangfire does
 
-    def offer(self, op: Op) -> None:
+    def offer(self, op: DrawnOp) -> None:
         """Create a job with an expiry time, and then remove the expiry and enqueue the job in one
         transaction."""
         if self.case.subject.jobs.reliable:
@@ -75,16 +75,16 @@ class StorageApiRequests(Requests):
         create = c.CreateJob("", "task", b"contract", queue, (("culture", "de"),), expire_ms)
         self._do(create, lambda job_id: self.submit(enqueueing(job_id, queue)))
 
-    def _offer_reliably(self, op: Op) -> None:
+    def _offer_reliably(self, op: DrawnOp) -> None:
         """Offer a job to scripted fetches. Random calls do not learn its id."""
 
         def enqueue(job_id: Decoded, error: QuorkerError | None) -> None:
             if error is None:
                 self.submit(enqueueing(job_id), None, OUTCOME_MS)
 
-        self.submit(CREATE, enqueue, op.patience_ms)
+        self.submit(CREATE, enqueue, patience_of(op))
 
-    def fetch(self, op: Op) -> None:
+    def fetch(self, op: DrawnOp) -> None:
         """Fetch the next job and work on it for a while."""
         draw = self.draw(op, "asks by contract", "fetch")
 
@@ -117,7 +117,7 @@ class StorageApiRequests(Requests):
         elif way < 9:
             self.submit(c.RequeueFetched(token))
 
-    def mix_up(self, op: Op) -> None:
+    def mix_up(self, op: DrawnOp) -> None:
         """Report jobs with the wrong kind of command: a job that was granted to a worker as if the
         storage API had fetched it, and the reverse."""
         draw = self.draw(op, "asks by contract", "mix up")
@@ -140,7 +140,7 @@ class StorageApiRequests(Requests):
             self.submit(draw.choice((c.AckFetched, c.RequeueFetched, c.RenewFetched))(grant.token))
         self._do(c.FetchNext(draw.choice(OF_A_WORKER)), report)
 
-    def owned_lock(self, op: Op) -> None:
+    def owned_lock(self, op: DrawnOp) -> None:
         """Acquire or renew a lock, and usually release it before it expires."""
         draw = self.draw(op, "asks by contract", "owned lock")
         resource = draw.choice(RESOURCES)
@@ -154,7 +154,7 @@ class StorageApiRequests(Requests):
 
     # ------------------------------------------------------------------ random calls
 
-    def contract(self, op: Op) -> None:
+    def contract(self, op: DrawnOp) -> None:
         """Send a few random calls in one transaction, sometimes with a precondition."""
         draw = self.draw(op, "asks by contract", "contract")
         ops = tuple(self._operation(draw) for _ in range(draw.between(1, 4)))

@@ -6,7 +6,7 @@ answers.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from quorker_core.errors import NotApplied, QuorkerError
 from quorker_core.jobs.commands import catalogue as c
@@ -15,8 +15,21 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead
-from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.numbered_ops import enqueue_from_number
+from quorker_sim.cluster.cases.operations import (
+    QUEUES,
+    CancelFetchOp,
+    CancelLockOp,
+    CounterOp,
+    DrawnOp,
+    EnqueueOp,
+    IncrementOp,
+    LeasedLockOp,
+    OpKind,
+    PauseQueueOp,
+    PullOp,
+    SendOp,
+)
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.true_answers import SimQuery
@@ -37,7 +50,8 @@ runs any job that it gets, whatever it declared."""
 
 K = OpKind
 Made: TypeAlias = tuple[c.NewJob, Order]
-Ways: TypeAlias = dict[OpKind, Callable[[Op], object]]
+Ways: TypeAlias = dict[OpKind, Callable[[Any], object]]
+"""Each function takes the record of its kind."""
 
 
 class Requester(Protocol):
@@ -60,7 +74,7 @@ class Requester(Protocol):
     def submit(self, command: Command, patience_ms: int, resolve: Resolve | None = None) -> None: ...
     def subscribe(self) -> None: ...
     def send_query(self, query: SimQuery) -> bool: ...
-    def new_job(self, op: Op) -> Made: ...
+    def new_job(self, op: EnqueueOp | SendOp) -> Made: ...
     def on_enqueued(self, orders: Sequence[Order], value: Decoded, error: QuorkerError | None) -> None: ...
     def on_grant(self, grant: c.JobGrant) -> None: ...
     def note(self, what: str) -> None: ...
@@ -85,13 +99,13 @@ class Requests:
     def submit(self, command: Command, resolve: Resolve | None = None, patience_ms: int = 0) -> None:
         self.client.submit(command, patience_ms or self.patience_ms, resolve)
 
-    def draw(self, op: Op, *purpose: str) -> Stream:
+    def draw(self, op: DrawnOp, *purpose: str) -> Stream:
         """Return the random stream for the details of an operation."""
         return Stream(self.case.seed, *purpose, self.client.id, op.draw)
 
     def job(self, number: int) -> Made:
         """Return a new job whose options are chosen by the bits of `number`."""
-        return self.client.new_job(op_from_number(0, OpKind.ENQUEUE, 0, number))
+        return self.client.new_job(enqueue_from_number(0, 0, number))
 
     def enqueue(self, *made: Made) -> None:
         """Enqueue jobs in one command."""
@@ -141,10 +155,10 @@ class StoreRequests(Requests):
 
     # ------------------------------------------------------------------ queues and collections
 
-    def pause_queue(self, op: Op) -> None:
+    def pause_queue(self, op: PauseQueueOp) -> None:
         self.submit(c.SetQueuePaused(op.queue, op.paused, "maintenance", f"c{self.client.id}"))
 
-    def pull(self, op: Op) -> None:
+    def pull(self, op: PullOp) -> None:
         self.pull_from(QUEUES if op.both_queues else QUEUES[:1], op.count)
 
     def pull_from(self, queues: tuple[str, ...], count: int) -> None:
@@ -155,10 +169,10 @@ class StoreRequests(Requests):
             for wire in value:
                 self.client.on_grant(c.grant_from_wire(wire))
 
-    def increment(self, op: Op) -> None:
+    def increment(self, op: IncrementOp) -> None:
         self.submit(c.IncrementCounter(counter_of(op), 1), None, op.patience_ms)
 
-    def collect(self, op: Op) -> None:
+    def collect(self, op: DrawnOp) -> None:
         """Send a few storage API calls in one transaction, sometimes with a precondition."""
         draw = self.draw(op, "asks")
         ops = tuple(self._operation(draw) for _ in range(draw.between(1, 4)))
@@ -199,7 +213,7 @@ class StoreRequests(Requests):
 
     # ------------------------------------------------------------------ locks and cancellations
 
-    def leased_lock(self, op: Op) -> None:
+    def leased_lock(self, op: LeasedLockOp) -> None:
         """Acquire a lock that expires unless it is released before."""
         resource = f"leased {op.resource}"
 
@@ -209,7 +223,7 @@ class StoreRequests(Requests):
 
         self.submit(c.AcquireLock(resource, ttl_ms=op.ttl_ms, wait=op.wait), on_answer)
 
-    def cancel_fetch(self, op: Op) -> None:
+    def cancel_fetch(self, op: CancelFetchOp) -> None:
         """Request a job, and stop taking jobs before the reply."""
         if self.client.takes_jobs:
             self.submit(c.FetchJobs(("default",), 1), self._on_fetched, OUTCOME_MS)
@@ -220,7 +234,7 @@ class StoreRequests(Requests):
         self.client.takes_jobs = wanted
         self.client.subscribe()
 
-    def cancel_lock(self, op: Op) -> None:
+    def cancel_lock(self, op: CancelLockOp) -> None:
         """Wait for a lock, and then give up whatever the reply was."""
         request = PendingLock(f"resource {op.resource}")
 
@@ -252,13 +266,13 @@ class StoreRequests(Requests):
 
     # ------------------------------------------------------------------ reads
 
-    def read_local(self, op: Op) -> None:
+    def read_local(self, op: CounterOp) -> None:
         self._read(op, linearizable=False)
 
-    def read_linear(self, op: Op) -> None:
+    def read_linear(self, op: CounterOp) -> None:
         self._read(op, linearizable=True)
 
-    def _read(self, op: Op, *, linearizable: bool) -> None:
+    def _read(self, op: CounterOp, *, linearizable: bool) -> None:
         job_id = self.known_job(op.draw)
         if op.draw & 2 and job_id is not None and not op.counter:
             self.query("state", job_id, linearizable=linearizable)
@@ -290,7 +304,7 @@ class StoreRequests(Requests):
 
     # ------------------------------------------------------------------ the client as a worker
 
-    def journal(self, op: Op) -> None:
+    def journal(self, op: DrawnOp) -> None:
         """Write progress and log lines for a job that this client runs or ran."""
         draw = self.draw(op, "asks, of workers")
         running = self.client.in_hand
@@ -303,7 +317,7 @@ class StoreRequests(Requests):
         dropped = draw.below(3) if draw.chance(100_000) else 0
         self.submit(c.WriteJournal(grant.job_id, grant.token, progress, lines, dropped))
 
-    def divide(self, op: Op) -> None:
+    def divide(self, op: DrawnOp) -> None:
         """Divide the client's slots among its queues, until its next session."""
         if not self.client.takes_jobs:
             return
@@ -315,11 +329,11 @@ class StoreRequests(Requests):
         self.submit(c.Subscribe(QUEUES, slots, weights, each, tasks))
         self.client.declares_tasks = bool(tasks)
 
-    def pause_server(self, op: Op) -> None:
+    def pause_server(self, op: DrawnOp) -> None:
         """Pause or resume this client as a worker, or the client with the next number."""
         name = f"c{self.client.id + (op.draw & 1)}"
         self.submit(c.SetServerPaused(name, op.draw % 3 == 0, "maintenance", f"c{self.client.id}"))
 
 
-def counter_of(op: Op) -> str:
+def counter_of(op: CounterOp | IncrementOp) -> str:
     return op.counter or KEYS[op.draw & 1]

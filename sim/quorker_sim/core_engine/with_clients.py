@@ -11,11 +11,11 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import MemberOp, Op
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.members.member_node import MemberNode
-from quorker_sim.core_engine.members.membership import CHANGES, planned
+from quorker_sim.core_engine.members.membership import change_of, planned
 from quorker_sim.core_engine.phases import Phases
 from quorker_sim.core_engine.session_client import Dialer, SessionClient
 from quorker_sim.sans_io.faults import End, Strike, missed
@@ -69,18 +69,18 @@ class ClientCluster[NodeT: MemberNode, ClientT: SessionClient](Phases[NodeT]):
 
     def _perform(self, op: Op) -> ProcessGenerator:
         yield self.world.kernel.until(op.at_ns)
-        if op.kind in CHANGES:
+        if isinstance(op, MemberOp):
             self._change(op)
         else:
             self.perform(op)
 
-    def _change(self, op: Op) -> None:
+    def _change(self, op: MemberOp) -> None:
         """Send a membership change to the leader, because other members would drop it."""
         leader = leader_of(self.nodes)
         if leader is None:
             return
         if self.world.trace.story is not None:
-            asked = Note(f"is asked for {CHANGES[op.kind](op)}", Trait.PLANNED)
+            asked = Note(f"is asked for {change_of(op)}", Trait.PLANNED)
             self.world.trace.story.enter(f"n{leader.id}", EventKind.OPERATION, asked)
 
         def propose(_: Raft) -> None:

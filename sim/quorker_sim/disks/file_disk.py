@@ -59,7 +59,7 @@ class MachineDied(Exception):
     """Raised by a file system call to simulate that the process died just before the call."""
 
 
-class Trouble:
+class FileFaults:
     """Runs before every file system call, and may fail the call or end the process there.
 
     The process dies after `calls_left` more calls. With `dies_renaming`, it dies before the name of
@@ -142,7 +142,7 @@ class FileDisk(SimDisk):
         self.tell: Callable[[str], object] = ignore  # adds an event to the run's story
         # After each recovery without damage, this gets a copy of the disk as it was before.
         self.on_recovered: Callable[[FileDisk], None] = ignore
-        self.fs.before = self.trouble = Trouble(self.fs, self.happened)
+        self.fs.before = self.faults = FileFaults(self.fs, self.happened)
         self._file_key = key(seed, "disk files", node_id)
         self._file_draws = 0
         self._empty = durable.state
@@ -200,7 +200,7 @@ class FileDisk(SimDisk):
             return False
         except ConfigurationError:
             self.fs.kill()
-            self.trouble.calls_left = None
+            self.faults.calls_left = None
             raise
         crashed = self._copy(before)
         self._believe(storage)
@@ -212,7 +212,7 @@ class FileDisk(SimDisk):
         return True
 
     def _crash_in_recovery(self) -> None:
-        self.trouble.calls_left = self._below(60)
+        self.faults.calls_left = self._below(60)
         try:
             self._open_files()
         except MachineDied, DiskFull, StorageFailed:
@@ -254,8 +254,8 @@ class FileDisk(SimDisk):
         count = self._flushing
         if storage is None or storage.failure:
             return 0
-        if self.trouble.calls_left is None:
-            self.trouble.calls_left = self._below(2 if self._below(2) else 10)  # An append makes 2 calls.
+        if self.faults.calls_left is None:
+            self.faults.calls_left = self._below(2 if self._below(2) else 10)  # An append makes 2 calls.
         try:
             if count:
                 self._write_files(storage, self._group())
@@ -269,7 +269,7 @@ class FileDisk(SimDisk):
 
     def _die(self) -> None:
         """Kill the process or cut the power of the whole machine, at random."""
-        self.trouble.calls_left = None
+        self.faults.calls_left = None
         unsynced = self.fs.unsynced()
         self._unsynced = sorted(unsynced)
         way = self._below(8)
@@ -299,13 +299,13 @@ class FileDisk(SimDisk):
         die within the next `calls` file system calls."""
         fate = self._below(16)
         if fate == 0 and not self._healed:
-            self.trouble.calls_left = self._below(calls)
+            self.faults.calls_left = self._below(calls)
         return fate
 
     def heal(self) -> None:
         super().heal()
         self._healed = True
-        self.trouble.failing_sync = self.trouble.failing_write = False
+        self.faults.failing_sync = self.faults.failing_write = False
         self.fs.capacity = UNLIMITED
 
     def scan(self) -> None:
@@ -457,7 +457,7 @@ class FileDisk(SimDisk):
         """Handle a disk that cannot be opened. A simulated operator reads the error, and makes the
         member distrust the disk at its next start."""
         self.fs.kill()
-        self.trouble.calls_left = None
+        self.faults.calls_left = None
         if not self.damaged:
             raise Violation(
                 "intact disks are read",
@@ -504,17 +504,17 @@ class FileDisk(SimDisk):
 
     def _copy(self, image: Image) -> FileDisk:
         """Return a separate disk that has these files, and has acknowledged the same writes."""
-        twin = copy(self)
-        twin.fs = ForgetfulFileSystem(image)
-        twin.happened = []
-        twin.facts = None
-        twin.tell = ignore
-        twin.fs.before = twin.trouble = Trouble(twin.fs, twin.happened)
-        twin.durable = self.durable.image()
-        twin._acknowledged = self._acknowledged.copy()
-        twin.failing = False
-        twin.supports = NEWEST
-        return twin
+        clone = copy(self)
+        clone.fs = ForgetfulFileSystem(image)
+        clone.happened = []
+        clone.facts = None
+        clone.tell = ignore
+        clone.fs.before = clone.faults = FileFaults(clone.fs, clone.happened)
+        clone.durable = self.durable.image()
+        clone._acknowledged = self._acknowledged.copy()
+        clone.failing = False
+        clone.supports = NEWEST
+        return clone
 
     def nothing(self) -> DiskCopy:
         return DiskCopy({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), StorageLedger())
@@ -589,12 +589,12 @@ class FileDisk(SimDisk):
         data = self._encode(state)
         assert storage is not None
         self._doubtful_snapshot = (meta, data)
-        self.trouble.dies_renaming = self._may_die(16) == 1 and not self._healed
+        self.faults.dies_renaming = self._may_die(16) == 1 and not self._healed
         saved = self._attempt(lambda: storage.save_snapshot(meta, _chunks(data)))
-        self.trouble.dies_renaming = False
+        self.faults.dies_renaming = False
         if self.storage is not storage:
             return False
-        self.trouble.calls_left = self._doubtful_snapshot = None
+        self.faults.calls_left = self._doubtful_snapshot = None
         if saved:
             self._acknowledged.save(meta, data)
             self.durable.install(meta, state)
@@ -626,7 +626,7 @@ class FileDisk(SimDisk):
         self._may_die(4)
         self._attempt(lambda: storage.compact(keep_from))
         if self.storage is storage:
-            self.trouble.calls_left = None
+            self.faults.calls_left = None
             self._check_files()
 
     def _check_files(self) -> None:
@@ -662,8 +662,8 @@ class FileDisk(SimDisk):
     def _trouble(self) -> Generator[None]:
         """Let a planned fsync failure happen in this block. Raise a violation if the storage
         rejects a call as invalid, or if it retries or ignores the failed fsync."""
-        self.trouble.failing_sync, self.failing = self.failing, False
-        self.trouble.syncs_from_failure = 0
+        self.faults.failing_sync, self.failing = self.failing, False
+        self.faults.syncs_from_failure = 0
         try:
             yield
         except (DiskFull, StorageFailed, CorruptionError) as error:
@@ -674,8 +674,8 @@ class FileDisk(SimDisk):
                 "disk lane", f"{self.name} asks its storage for an invalid operation: {error}", file=self.lane
             ) from error
         finally:
-            self.failing, self.trouble.failing_sync = self.trouble.failing_sync, False
-        if self.trouble.syncs_from_failure:
+            self.failing, self.faults.failing_sync = self.faults.failing_sync, False
+        if self.faults.syncs_from_failure:
             raise Violation(
                 FINAL_FSYNC,
                 f"{self.name} continues after an fsync has failed, but should exit",
@@ -683,7 +683,7 @@ class FileDisk(SimDisk):
             )
 
     def _check_failure(self, error: Exception) -> None:
-        if self.trouble.syncs_from_failure > 1:
+        if self.faults.syncs_from_failure > 1:
             raise Violation(
                 FINAL_FSYNC,
                 f"{self.name} syncs again after an fsync has failed, but should exit",

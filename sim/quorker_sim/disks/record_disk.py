@@ -104,14 +104,14 @@ class DurableLog:
 
     def image(self) -> DurableLog:
         """Return a copy of the disk's contents, like a backup."""
-        twin = DurableLog(self.hard_state, self.snapshot, self.state)
-        twin.commit_synced = self.commit_synced
-        twin.first = self.first
-        twin.entries = list(self.entries)
-        twin.level = self.level
-        twin.files = self.files
-        twin.unmarked = self.unmarked
-        return twin
+        clone = DurableLog(self.hard_state, self.snapshot, self.state)
+        clone.commit_synced = self.commit_synced
+        clone.first = self.first
+        clone.entries = list(self.entries)
+        clone.level = self.level
+        clone.files = self.files
+        clone.unmarked = self.unmarked
+        return clone
 
     def put_back(self, image: DurableLog) -> None:
         """Replace the disk's contents by an old backup. Only the oracles remember what the member

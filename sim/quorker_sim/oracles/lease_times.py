@@ -44,6 +44,7 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cluster.cases.variants import rates_ppm
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.phrases import format_duration, format_instant
@@ -97,7 +98,7 @@ class Pace:
 
 def slowest_ppm(case: Case) -> int:
     """Return how much too slow the monotonic clock of any member of this run ever is, at most."""
-    return -min(case.rates_ppm)
+    return -min(rates_ppm(case))
 
 
 def pace_of(case: Case[WithClients], interval_ms: int, raft: RaftKnobs) -> Pace:
@@ -251,7 +252,7 @@ NOT_APPLIED: Final = frozenset(
 
 def fastest_ppm(case: Case) -> int:
     """Return how much too fast the monotonic clock of any member of this run ever is, at most."""
-    return max(case.rates_ppm)
+    return max(rates_ppm(case))
 
 
 class LeaseGaps:

@@ -30,7 +30,7 @@ class Believer(Protocol):
 
 
 class Surroundings(Protocol):
-    """Provides the true time and the records of a run, on simpy or on the real stack."""
+    """Provides the true time and the records of a run, on simpy or on the stack engine."""
 
     trace: Trace
 

@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from functools import cached_property
 from math import ceil
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 from zlib import crc32
 
 from quorker_core.jobs.batches.table import JobBatch
@@ -41,7 +41,6 @@ RIGHT_ANSWERS: Final = "queries match the records"
 MISSING: Final = "missing"  # Nothing has this name or id.
 STARTED_BY_DELETE: Final = ("deleted", "any")
 HALF: Final = 500_000
-T = TypeVar("T")
 
 
 class Having(dict[str, object]):
@@ -142,7 +141,7 @@ class Survey:
             self._order_of_changes(model.state)
             self._collections(model.collections, self._draw.choice(("one", "two")))
 
-    def _some(self, items: Iterable[T], count: int = 1) -> list[T]:
+    def _some[T](self, items: Iterable[T], count: int = 1) -> list[T]:
         return self._draw.sample(list(items), count)
 
     def _ask(self, query: str, /, **arguments: object) -> Decoded:

@@ -16,7 +16,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.enqueues import POISON
 from quorker_sim.client_requests.store import OUTCOME_MS, K, Requester, Requests, Ways
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind
+from quorker_sim.cluster.cases.operations import QUEUES, DrawnOp, EnqueueOp, SendOp
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.cluster.stories.facts import EDITED, name_in
 from quorker_sim.oracles.general.calls import enqueued_by
@@ -109,7 +109,7 @@ class ClientCommands(DrawnCommands):
         if job.retry and not job.retry.delays_ms:  # The default delay of a retry is longer than a run.
             job = job._replace(retry=job.retry._replace(base_ms=job.retry.base_ms or RETRY_MS))
         job = job._replace(timeout_ms=job.timeout_ms and max(job.timeout_ms, TIMEOUT_MS_MIN))
-        named, order = self._client.new_job(Op(0, OpKind.ENQUEUE if job.retry else OpKind.SEND, 0))
+        named, order = self._client.new_job(EnqueueOp(0, 0) if job.retry else SendOp(0, 0))
         order.shared = bool(job.unique_key)
         order.brief = bool(job.retention_ms)
         return job._replace(args=named.args)
@@ -146,30 +146,30 @@ class DrawnRequests(Requests):
             K.DEBOUNCE: self.debounce, K.SET_RULE: self.set_rule, K.COMMAND: self.command,
         }  # fmt: skip
 
-    def jobs(self, op: Op, *always: str) -> None:
+    def jobs(self, op: DrawnOp, *always: str) -> None:
         """Enqueue a series of jobs, with short pauses. All jobs get the options in `always`."""
         draw = self.draw(op, "jobs")
         pause_ms = draw.choice((0, 1, 10, 40))
         for position in range(draw.between(1, 3)):
             self.client.later(position * pause_ms, partial(self._send, c.EnqueueJobs, draw, "", always))
 
-    def tenant(self, op: Op) -> None:
+    def tenant(self, op: DrawnOp) -> None:
         self.jobs(op, "start.tenant")
 
-    def ordered(self, op: Op) -> None:
+    def ordered(self, op: DrawnOp) -> None:
         """Enqueue a series of ordered jobs. Half of the series get few attempts, so that their jobs
         can fail permanently."""
         self.jobs(op, "start.ordered", *["retry.attempts"] * (op.draw % 2))
 
-    def debounce(self, op: Op) -> None:
+    def debounce(self, op: DrawnOp) -> None:
         """Enqueue a series of debounced jobs. Most series have a delay, so that later calls find an
         earlier job still waiting."""
         self.jobs(op, *("start.debounce", "delay_ms", "start.debounce_max_ms")[: 1 + op.draw % 4])
 
-    def set_rule(self, op: Op) -> None:
+    def set_rule(self, op: DrawnOp) -> None:
         self._send(c.SetRule, self.draw(op, "set rule"))
 
-    def command(self, op: Op) -> None:
+    def command(self, op: DrawnOp) -> None:
         draw = self.draw(op, "command")
         self.drawn.prepare(draw)
         self.send_commands(self.drawn.job_id, draw)

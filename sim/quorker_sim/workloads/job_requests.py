@@ -1,7 +1,7 @@
 """Sends requests about jobs: chains, batches, limits, recurring jobs and malformed commands."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import make_dataclass, replace
+from dataclasses import make_dataclass
 from functools import partial
 from typing import Annotated, Any, Final
 
@@ -13,7 +13,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.client_requests.store import K, Made, Requester, Requests, Ways
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import DrawnOp, JobOp, RecurOp, SendOp
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.cluster.stories.facts import EDITED
 from quorker_sim.oracles.model.malformed_commands import DURATION_MAX, EXTREME, MALFORMED
@@ -59,26 +59,26 @@ class JobRequests(Requests):
     def forget(self) -> None:
         self._batches.clear()
 
-    def send(self, op: Op) -> None:
+    def send(self, op: SendOp) -> None:
         for _ in range(op.count):
             self.enqueue(self.client.new_job(op))
 
-    def spread(self, op: Op) -> None:
+    def spread(self, op: DrawnOp) -> None:
         """Enqueue into more than 256 queues, and fetch from some of the last ones."""
         queues = [f"tenant-{number}" for number in range(MANY_QUEUES)]
-        made = [self.client.new_job(replace(op, kind=OpKind.SEND, queue=queue)) for queue in queues]
+        made = [self.client.new_job(SendOp(op.at_ns, op.node, queue=queue)) for queue in queues]
         self.enqueue(*made)
         self.client.store_requests.pull_from(tuple(self.draw(op, "asks, spread").sample(queues[-60:], 20)), 3)
 
-    def delete(self, op: Op) -> None:
+    def delete(self, op: JobOp) -> None:
         if job_id := self.known_job(op.job):
             self.submit(c.DeleteJob(job_id), None, 400)
 
-    def requeue(self, op: Op) -> None:
+    def requeue(self, op: JobOp) -> None:
         if job_id := self.known_job(op.job):
             self.submit(c.RequeueJob(job_id), None, 400)
 
-    def edit(self, op: Op) -> None:
+    def edit(self, op: JobOp) -> None:
         """Replace the arguments of a job that this client knows.
 
         The oracles recognize a job by the name at the start of its arguments, so that name stays. A
@@ -89,7 +89,7 @@ class JobRequests(Requests):
         if job_id and len(names) == 1:
             self.submit(c.EditJob(job_id, names[0] + EDITED + b"%d" % op.job))
 
-    def administer(self, op: Op) -> None:
+    def administer(self, op: DrawnOp) -> None:
         """Send one of the command sequences of an operator, with short pauses in between."""
         draw = self.draw(op, "administer")
         job_id = self.known_job(-1 - op.draw % 6) or "unknown"
@@ -104,12 +104,12 @@ class JobRequests(Requests):
         for position, command in enumerate(draw.choice(sequences)):
             self.client.later(position * pause_ms, partial(self.submit, command))
 
-    def reschedule(self, op: Op) -> None:
+    def reschedule(self, op: DrawnOp) -> None:
         if job_id := self.known_job(op.draw):
             states = ("Scheduled", "Failed", "Enqueued") if op.draw & 1024 else ()
             self.submit(c.RescheduleJob(job_id, delay_ms=op.draw & 127, expected_states=states))
 
-    def chain(self, op: Op) -> None:
+    def chain(self, op: DrawnOp) -> None:
         """Enqueue three jobs in one command. The second waits for the first or for an older job,
         and the third waits for the first or the second."""
         draw = self.draw(op, "asks")
@@ -121,7 +121,7 @@ class JobRequests(Requests):
             made.append((job._replace(parent_id=parent, on=draw.choice(OF_CHAINS)), order))
         self.enqueue(*made)
 
-    def brief(self, op: Op) -> None:
+    def brief(self, op: DrawnOp) -> None:
         """Enqueue a job that is evicted soon after its end, perhaps scheduled by the client's wall
         clock."""
         number = op.draw
@@ -145,7 +145,7 @@ class JobRequests(Requests):
 
     # ------------------------------------------------------------------ batches
 
-    def batch(self, op: Op) -> None:
+    def batch(self, op: DrawnOp) -> None:
         """Enqueue a batch of up to four jobs and three callbacks. Some of the jobs wait for another
         job of the batch, or for another batch."""
         draw = self.draw(op, "asks in batches", "make")
@@ -153,7 +153,7 @@ class JobRequests(Requests):
         callbacks = [self.job(draw.below(SMALL) | 1) for _ in range(draw.between(0, 3))]
         self._enqueue_batch(draw, members, callbacks)
 
-    def medley(self, op: Op) -> None:
+    def medley(self, op: DrawnOp) -> None:
         """Enqueue a batch whose jobs share a limit key. Each callback draws a limit key
         separately."""
         draw = self.draw(op, "asks in batches", "medley")
@@ -166,14 +166,14 @@ class JobRequests(Requests):
         callbacks = [limited(self.job(draw.below(SMALL) | 1), LIMITS) for _ in range(draw.between(1, 2))]
         self._enqueue_batch(draw, members, callbacks)
 
-    def join(self, op: Op) -> None:
+    def join(self, op: DrawnOp) -> None:
         """Add a job to one of this client's recent batches."""
         if self._batches:
             draw = self.draw(op, "asks in batches", "join")
             job, order = self._member(draw, 0)
             self.enqueue((job._replace(batch_id=draw.choice(self._batches)), order))
 
-    def call_off(self, op: Op) -> None:
+    def call_off(self, op: JobOp) -> None:
         if self._batches:
             self._cancel(self._batches[op.job % len(self._batches)], 0)
 
@@ -223,7 +223,7 @@ class JobRequests(Requests):
 
     # ------------------------------------------------------------------ limits
 
-    def limited(self, op: Op) -> None:
+    def limited(self, op: DrawnOp) -> None:
         """Enqueue one to three limited jobs in one command."""
         draw = self.draw(op, "asks, limited")
         self.enqueue(*[self._limited(draw) for _ in range(draw.between(1, 3))])
@@ -267,7 +267,7 @@ class JobRequests(Requests):
 
     # ------------------------------------------------------------------ recurring jobs
 
-    def recur(self, op: Op) -> None:
+    def recur(self, op: RecurOp) -> None:
         """Declare or change one of the two recurring jobs that all clients share."""
         match op.act:
             case "pause" | "resume":
@@ -279,7 +279,7 @@ class JobRequests(Requests):
             case _:
                 self.submit(self._declaration(op))
 
-    def _declaration(self, op: Op) -> Command:
+    def _declaration(self, op: RecurOp) -> Command:
         least_ms = self._least_ms if op.misfire == "all" else 0
         unique_key = "recurring" if op.unique else ""
         start = ONE_AT_A_TIME if op.limited and not unique_key else None
@@ -295,7 +295,7 @@ class JobRequests(Requests):
 
     # ------------------------------------------------------------------ odd commands
 
-    def strange(self, op: Op) -> None:
+    def strange(self, op: DrawnOp) -> None:
         """Send the next malformed or extreme command, or a job with the longest possible
         timeout."""
         position = (op.draw + self._strange) % (len(STRANGE) + 1)

@@ -4,7 +4,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cluster.generators import on_stack as real_stack
+from quorker_sim.cluster.cases.operations import UseOp
+from quorker_sim.cluster.cases.subjects import JobsOnStack
+from quorker_sim.cluster.generators import on_stack
 from quorker_sim.cluster.generators.cases import (
     Profile,
     drafted,
@@ -174,11 +176,11 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     return (jobs_case if profile.jobs else raft_case)(seed, profile)
 
 
-def _focused(seed: int, profile: Profile) -> Case:
-    """Return a case of the real stack. With an App, most are small and have a focus."""
+def _focused(seed: int, profile: Profile) -> Case[JobsOnStack]:
+    """Return a case of the stack engine. With an App, most are small and have a focus."""
     draw = Stream(seed, "focus", profile.name)
     case = expand_plain(seed, profile)
-    if any(op.action == "fill" for op in case.subject.ops):
+    if any(op.action == "fill" for op in case.subject.ops_of(UseOp)):
         return case
     if profile.actions == application.HISTORY and not Stream(seed, "with failed jobs").below(FAILED_OF):
         return application.with_failed_jobs(seed)
@@ -186,7 +188,7 @@ def _focused(seed: int, profile: Profile) -> Case:
         sizes = profile.sizes if profile.actions == application.HISTORY else (1, 1, *profile.sizes[-2:])
         small = replace(profile, sizes=sizes, chaos_ms=(1_600, 2_200), faults_max=2, ops_max=8)
         case = application.with_two_actions(draw, expand_plain(seed, small))
-    return real_stack.with_troubled_clients(draw, case)
+    return on_stack.with_troubled_clients(draw, case)
 
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case[Any]:

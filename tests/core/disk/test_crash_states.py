@@ -5,8 +5,6 @@ crash may leave there (all of them, or a sample where there are too many), recov
 on.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,8 +16,8 @@ from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import CorruptionError, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.disks.storage_ledger import StoredData, held_by
+from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from tests.core.disk.witness import Witness
 
 STATES_PER_POINT: Final = 1024

@@ -3,8 +3,6 @@
 The oracle is a ledger of acknowledged data. Only an unsealed last batch may be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import combinations
@@ -18,8 +16,8 @@ from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.errors import EXIT_CORRUPT, CorruptionError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import StorageLedger, StoredData, held_by
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
 pytestmark = pytest.mark.slow

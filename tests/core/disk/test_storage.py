@@ -1,7 +1,5 @@
 """Batches, seals, snapshots and compaction of the storage, and what it refuses."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 
@@ -19,8 +17,8 @@ from quorker_core.errors import (
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import held_by
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
 Opener = Callable[[ForgetfulFileSystem], LogStorage]

@@ -1,7 +1,5 @@
 """No call succeeds after the first failure, but a full disk is only reported."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,8 +12,8 @@ from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.errors import EXIT_STORAGE_FAILED, ConfigurationError, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import held_by
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
 pytestmark = pytest.mark.slow

@@ -1,7 +1,5 @@
 """Random operations, stops and crashes: the storage always agrees with a simple model."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
@@ -11,8 +9,8 @@ from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.disks.storage_ledger import held_by
+from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from tests.core.disk.witness import Witness
 
 MEMBERS = ConfState((1, 2, 3))

@@ -24,7 +24,9 @@ def test_store_agrees_with_the_model_on_every_storage_api_call(monkeypatch):
     monkeypatch.setattr(Traffic, "_add", note_and_add)
     for seed in range(40):
         case = store_case(seed, 200, ("storage_api", "collections")[seed % 2])
-        case = case.changed(store=replace(case.subject.store, model=True, small_caps=False))
+        case = case.with_subject(
+            replace(case.subject, store=replace(case.subject.store, model=True, small_caps=False))
+        )
         assert run_case(case).violation is None
         if seed >= 5 and not unsent:
             break

@@ -1,7 +1,5 @@
 """A healthy cluster takes every step, and each broken promise about its leader is noticed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -14,15 +12,16 @@ from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.knobs import RaftKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore
-from quorker_sim.cluster.cases.variants import obstacle
+from quorker_sim.cluster.cases.variants import obstacle, turned_into
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.units import MS, SECOND
+from tests.support.changed_cases import changed
 
 CASE = Case(BareRaft(steady=True), seed=1, chaos_ns=300 * MS)
-JOBS_CASE = CASE.turned_into(JobsOnCore).changed(
-    calm_ns=30 * SECOND, raft=RaftKnobs(election_ms=180, heartbeat_ms=30)
+JOBS_CASE = changed(
+    turned_into(CASE, JobsOnCore), calm_ns=30 * SECOND, raft=RaftKnobs(election_ms=180, heartbeat_ms=30)
 )
 KEPT = "stable leader kept"
 
@@ -35,7 +34,7 @@ def oracle_of(report: RunReport) -> str:
 @pytest.mark.parametrize("voters", [3, 4, 5])
 def test_healthy_cluster_passes_every_steady_state_check(voters: int) -> None:
     for seed in range(8):
-        report = run_case(CASE.changed(seed=seed, voters=voters))
+        report = run_case(replace(CASE, subject=replace(CASE.subject, voters=voters), seed=seed))
         assert report.violation is None, seed
         seen = report.sometimes
         assert (seen[KEPT], seen["stalled leader handed over"]) == (1, 1)
@@ -45,11 +44,11 @@ def test_healthy_cluster_passes_every_steady_state_check(voters: int) -> None:
 @pytest.mark.parametrize(
     "case",
     [
-        CASE.changed(voters=2),
-        CASE.changed(spares=1),
-        CASE.changed(dead_in_calm=1),
-        CASE.changed(raft=replace(CASE.subject.raft, check_quorum=False)),
-        CASE.changed(steady=False),
+        CASE.with_subject(replace(CASE.subject, voters=2)),
+        CASE.with_subject(replace(CASE.subject, spares=1)),
+        CASE.with_subject(replace(CASE.subject, dead_in_calm=1)),
+        CASE.with_subject(replace(CASE.subject, raft=replace(CASE.subject.raft, check_quorum=False))),
+        CASE.with_subject(replace(CASE.subject, steady=False)),
     ],
 )
 def test_cases_that_cannot_keep_a_leader_skip_the_steady_state_checks(case: Case) -> None:
@@ -79,10 +78,10 @@ def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
         cases = [expand(seed, profile) for seed in range(80)]
         if not isinstance(cases[0].subject, OnCore):
             continue
-        steady = [case for case in cases if case.value_of("steady")]
+        steady = [case for case in cases if case.subject.steady]
         assert not any(obstacle(case) for case in steady)
         if not steady and not all(map(obstacle, cases)):
-            assert any(expand(seed, profile).value_of("steady") for seed in range(80, 2_000)), profile.name
+            assert any(expand(seed, profile).subject.steady for seed in range(80, 2_000)), profile.name
 
 
 def test_case_with_unnoticed_disk_damage_skips_the_steady_state_checks() -> None:
@@ -94,7 +93,7 @@ def test_case_with_unnoticed_disk_damage_skips_the_steady_state_checks() -> None
 
 
 def test_steady_state_checks_make_the_run_longer() -> None:
-    plain, steady = run_case(CASE.changed(steady=False)), run_case(CASE)
+    plain, steady = run_case(CASE.with_subject(replace(CASE.subject, steady=False))), run_case(CASE)
     assert plain.events < steady.events
     assert plain.true_ns < steady.true_ns
 

@@ -1,7 +1,5 @@
 """Damaged copies of a member's files show faults of the recovery, and leave the run as it is."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.disk import recovery, set_aside
@@ -25,7 +23,7 @@ def crashed_after_votes() -> FileDisk:
     for term in (2, 3):
         machine.disk.submit(Persist(term, HardState(term, 2, 1)), None, 0)
         machine.run(20 * MS)
-    machine.disk.trust, machine.disk.trouble.calls_left = Trust(others_help=True), 0
+    machine.disk.trust, machine.disk.faults.calls_left = Trust(others_help=True), 0
     machine.disk.crash()
     return machine.disk
 

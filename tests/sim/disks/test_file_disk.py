@@ -1,9 +1,7 @@
 """A member's disk as files: what survives crashes and faults, and what the oracle rejects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
@@ -181,7 +179,7 @@ def test_failed_fsync_makes_nothing_durable() -> None:
 
 def test_write_error_ends_the_process() -> None:
     machine = Machine()
-    machine.disk.trouble.failing_write = True
+    machine.disk.faults.failing_write = True
     machine.append(1)
     machine.run()
     assert machine.problems == ["failed 2"]
@@ -274,7 +272,15 @@ def test_faults_damage_no_more_disks_than_the_cluster_tolerates() -> None:
     )
     for voters, spares, hurt in ((1, 0, 0), (2, 0, 0), (3, 0, 1), (4, 0, 1), (5, 0, 2), (3, 1, 0)):
         some = tuple(blow for blow in blows if blow.node <= voters)
-        report = run_case(case.changed(voters=voters, spares=spares, clocks=(), ops=(), traps=(), plan=some))
+        report = run_case(
+            replace(
+                case,
+                subject=replace(case.subject, voters=voters, spares=spares, ops=()),
+                clocks=(),
+                traps=(),
+                plan=some,
+            )
+        )
         assert report.violation is None
         assert report.sometimes.get("disk damaged", 0) == hurt
 
@@ -283,7 +289,7 @@ def test_file_faults_have_no_effect_on_a_disk_without_simulated_files() -> None:
     case = expand(1, SHORT)
     assert not case.disk.files
     plan = tuple(Fault(MS, kind, MS) for kind in FaultKind if kind.startswith("file-"))
-    report = run_case(case.changed(plan=plan, traps=()))
+    report = run_case(replace(case, plan=plan, traps=()))
     assert report.violation is None
     assert "disk damaged" not in report.sometimes
 

@@ -1,7 +1,5 @@
 """The disk of Persist records: what is durable when, and what a crash leaves."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from quorker_core.raft.effects import Persist

@@ -1,7 +1,5 @@
 """What the disks of a run must lead to after a power cut."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, encode
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta

@@ -1,7 +1,5 @@
 """The oracle for grants to sessions whose member is gone."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

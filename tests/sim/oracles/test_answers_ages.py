@@ -1,7 +1,5 @@
 """Answers that are older than they say are rejected."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The oracles of the job store reject logs that break a promise, and accept their lawful twins."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The oracles of members, disks and whole runs reject what breaks their promise."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import replace
@@ -18,6 +16,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cluster.cases.operations import EnqueueOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.oracles.raft_checks import Oracles
@@ -72,7 +71,8 @@ def test_broken_raft_invariant_is_reported_as_a_violation(node: Any) -> None:
 
 
 def test_oracle_rejects_disks_from_which_no_store_can_be_rebuilt() -> None:
-    jobs = CASE.turned_into(JobsOnCore).changed(ops=(EnqueueOp(100 * MS, 1),), chaos_ns=1_000 * MS)
+    case = turned_into(CASE, JobsOnCore)
+    jobs = replace(case, subject=replace(case.subject, ops=(EnqueueOp(100 * MS, 1),)), chaos_ns=1_000 * MS)
     cluster = JobsCluster(jobs, Trace())
     cluster.suffer()
     for node in cluster.nodes.values():

@@ -1,7 +1,5 @@
 """Log time that stands still is rejected, and a leader that lets a session live on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Sessions that expire too soon after what their clients sent are rejected."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.outcome import Reply

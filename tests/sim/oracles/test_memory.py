@@ -1,7 +1,5 @@
 """Members, logs and clients that hold more than their limits are rejected."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable

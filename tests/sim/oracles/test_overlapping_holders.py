@@ -1,7 +1,5 @@
 """Holders whose beliefs overlap in true time are rejected, unless one was frozen."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """Only jobs that can still run have to end."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, FetchNext, SetJobState

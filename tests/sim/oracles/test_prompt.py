@@ -1,5 +1,7 @@
 """The oracles for promptness see delays that no other oracle sees, and never change a run."""
 
+from dataclasses import replace
+
 import pytest
 
 from quorker_core import session
@@ -13,6 +15,7 @@ from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import always, planted
 from quorker_sim.workloads.profiles import DAMAGE, JOBS, SHORT, expand
 from quorker_sim.world.violation import Violation
+from tests.support.changed_cases import changed
 
 pytestmark = pytest.mark.slow
 
@@ -31,12 +34,14 @@ def test_bug_that_a_timeout_would_hide_is_found_only_with_promptness_checks(name
     report = hunt(MUTANTS[name]).report
     assert report.violation.oracle == oracle
     with planted(MUTANTS[name]):
-        assert run_case(report.case.changed(prompt=False)).violation is None
+        assert (
+            run_case(report.case.with_subject(replace(report.case.subject, prompt=False))).violation is None
+        )
 
 
 @pytest.mark.parametrize(("seed", "profile"), [(572, DAMAGE), (18588, SHORT), (1, JOBS)])
 def test_promptness_checks_do_not_change_a_run(seed, profile):
-    plain, watched = (run_case(expand(seed, profile).changed(prompt=each)) for each in (False, True))
+    plain, watched = (run_case(changed(expand(seed, profile), prompt=each)) for each in (False, True))
     assert (watched.violation, watched.digest) == (None, plain.digest)
 
 

@@ -1,7 +1,5 @@
 """Traces of Raft members that break a promise are rejected, and lawful ones accepted."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

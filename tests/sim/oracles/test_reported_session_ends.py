@@ -1,7 +1,5 @@
 """An end of a session that members or clients name too soon is rejected."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_sim.oracles.true_answers import ReportedEnds

@@ -1,7 +1,5 @@
 """Recurring jobs that fire wrong slots are rejected, and lawful ones accepted."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable

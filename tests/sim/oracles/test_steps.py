@@ -20,7 +20,7 @@ ONE_MEMBER = Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=8)))
 
 @pytest.mark.slow
 def test_random_durable_jobs_keep_the_guarantees_in_a_cluster():
-    busy = ONE_MEMBER.changed(jobs=JobsKnobs(durable_jobs=24, slots=8))
+    busy = ONE_MEMBER.with_subject(replace(ONE_MEMBER.subject, jobs=JobsKnobs(durable_jobs=24, slots=8)))
     reports = [run_case(case) for case in (ONE_MEMBER, busy)]
     assert [report.violation for report in reports] == [None] * 2
     assert {name for report in reports for name in report.sometimes} >= set(WITH_STEPS)

@@ -1,7 +1,5 @@
 """Answers and reads respect real time."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_sim.oracles.true_answers import RealTime

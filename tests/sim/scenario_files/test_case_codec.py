@@ -1,11 +1,9 @@
 """Cases as tables and tokens: any case survives both unchanged, also with new knobs."""
 
-from __future__ import annotations
-
 import base64
 import types
 import zlib
-from dataclasses import is_dataclass
+from dataclasses import is_dataclass, replace
 from enum import Enum
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,18 +18,25 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cases.units import CHANCE, FRACTION, WHOLE
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import IN_DEPLOYMENTS, RECORDS, Op, OpKind, op_with
 from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     Deployment,
     JobsOnCore,
     JobsOnStack,
+    Members,
     SimulationOnCore,
     SimulationOnStack,
     StoreAlone,
 )
 from quorker_sim.cluster.files.case_keys import CaseKeys
-from quorker_sim.cluster.files.codec import from_table, slots_of_op, to_table
+from quorker_sim.cluster.files.codec import (
+    changed_options,
+    from_table,
+    slots_of_all_ops,
+    slots_of_op,
+    to_table,
+)
 from quorker_sim.scenario_files.case_codec import RAW, READABLE, FieldSpec, slots_of
 from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.replay_tokens import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
@@ -47,8 +52,15 @@ def made_of(cls: type[Any]) -> st.SearchStrategy[Any]:
 
 
 def ops_of(kind: OpKind) -> st.SearchStrategy[Op]:
+    """Only an operation that has an option of deployments gets their record."""
     own = {slot.attribute: values_of(slot) for slot in slots_of_op(kind)}
-    return st.builds(Op, at_ns=st.integers(0, 1 << 62), kind=st.just(kind), node=st.integers(0, 9), **own)
+    values = {"at_ns": st.integers(0, 1 << 62), "kind": st.just(kind), "node": st.integers(0, 9), **own}
+
+    def made(values: dict[str, Any]) -> Op:
+        usual, widest = op_with(RECORDS[kind], values), op_with(IN_DEPLOYMENTS[kind], values)
+        return usual if changed_options(usual) == changed_options(widest) else widest
+
+    return st.fixed_dictionaries(values).map(made)
 
 
 def values_of(slot: FieldSpec) -> st.SearchStrategy[Any]:
@@ -96,12 +108,16 @@ def test_generated_case_is_within_the_limits_and_survives_conversion_to_a_replay
 
 def test_scenario_keys_stay_distinct_when_their_unit_suffixes_are_removed() -> None:
     """`late_ppm` and a `late_ns` would both be `late`."""
-    waiting: list[type[Any]] = [CaseKeys]
+    waiting: list[type[Any]] = [CaseKeys, *IN_DEPLOYMENTS.values()]
     while waiting:
         slots = slots_of(waiting.pop())
         assert len({slot.key for slot in slots}) == len(slots)
         kinds = [each for slot in slots for each in (slot.kind, *get_args(slot.kind))]
         waiting.extend(kind for kind in kinds if isinstance(kind, type) and is_dataclass(kind))
+
+
+def test_option_has_the_same_values_in_all_operations_because_the_reference_lists_it_once() -> None:
+    assert {slot for kind in OpKind for slot in slots_of_op(kind)} | {*slots_of(Op)} == {*slots_of_all_ops()}
 
 
 def test_every_kind_of_fault_can_be_read_from_a_scenario_table() -> None:
@@ -157,7 +173,8 @@ def test_damaged_replay_token_is_refused(token: str) -> None:
 
 def test_replay_token_of_an_invalid_case_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"token.voters: 99 must be from 1 to 16"):
-        case_of(token_of(expand(1).changed(voters=99)))
+        case = expand(1)
+        case_of(token_of(case.with_subject(replace(case.subject, voters=99))))
 
 
 def test_count_of_voters_is_a_plain_number_without_a_unit() -> None:
@@ -176,7 +193,10 @@ def test_every_key_of_a_file_belongs_to_the_world_or_a_subject_with_the_same_def
     )
     cases = [Case(kind()) for kind in subjects]
     for slot in slots_of(CaseKeys):
-        defaults = {case.value_of(slot.attribute) for case in cases if case.subject.has_cluster} - {None}
+        records = [
+            each for case in cases if isinstance(case.subject, Members) for each in (case, case.subject)
+        ]
+        defaults = {getattr(each, slot.attribute, None) for each in records} - {None}
         if slot.attribute not in ("real", "application", "store"):  # These only choose the subject.
             assert defaults == {slot.default} or (slot.default is None and len(defaults) == 1), slot.key
 
@@ -184,5 +204,5 @@ def test_every_key_of_a_file_belongs_to_the_world_or_a_subject_with_the_same_def
 def test_simulation_of_programs_has_no_settings_of_raft() -> None:
     keys = CaseKeys(simulation="shop.py", real=True, jobs=JobsKnobs())
     assert keys.case == Case(SimulationOnStack(simulation="shop.py"))
-    assert keys.case.value_of("raft") is None
+    assert not hasattr(keys.case.subject, "raft")
     assert CaseKeys.of(keys.case) == keys

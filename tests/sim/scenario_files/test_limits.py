@@ -1,7 +1,5 @@
 """Every number of a case has a range. All numbers within it run, and seeds stay within."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -16,6 +14,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import OpKind, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
@@ -26,6 +25,7 @@ from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.units import MS
+from tests.support.changed_cases import changed
 
 FITTING = {"voters", "spares", "dead_in_calm", "colocated"}
 """The allowed values of these settings depend on each other."""
@@ -39,8 +39,8 @@ BARE = Case(
     chaos_ns=400 * MS,
     plan=TROUBLE,
 )
-JOBS = BARE.turned_into(
-    JobsOnCore,
+JOBS = changed(
+    turned_into(BARE, JobsOnCore),
     raft=RaftKnobs(election_ms=180, heartbeat_ms=36),
     ops=tuple(op_from_number(at * MS, OpKind.ENQUEUE, 1, 77 * at) for at in range(100, 400, 20)),
     jobs=JobsKnobs(),
@@ -50,7 +50,7 @@ JOBS = BARE.turned_into(
 def ends() -> Iterator[tuple[str, str, int]]:
     """Return (table, attribute, value) for both ends of each range."""
     for section in ("raft", "network", "disk", "machine", "jobs"):
-        for slot in slots_of(type(JOBS.value_of(section))):
+        for slot in slots_of(type(getattr(CaseKeys.of(JOBS), section))):
             yield from ((section, slot.attribute, value) for value in slot.range or ())
 
 
@@ -58,7 +58,7 @@ def with_knob(section: str, name: str, value: int) -> Case:
     """A case with this value, and other values that fit it."""
     case = JOBS if section == "jobs" else BARE
     if name in OF_REAL_PROCESSES:
-        case = case.changed(plan=()).turned_into(JobsOnStack)
+        case = turned_into(replace(case, plan=()), JobsOnStack)
     if name == "outlive_ppm":
         hosts = Path(__file__).parents[1] / "harness/test_step_faults.py"
         case = simulation_at(f"{hosts}:counting").case(2)
@@ -68,8 +68,10 @@ def with_knob(section: str, name: str, value: int) -> Case:
         "max_inflight_bytes": {"max_append_bytes": 1},
     }.get(name, {})
     on_files = name in ("segment_bytes", "reserve_bytes")
-    changes: dict[str, Any] = {section: replace(case.value_of(section), **{name: value}, **beside)}
-    case = case.changed(**changes)
+    changes: dict[str, Any] = {
+        section: replace(getattr(CaseKeys.of(case), section), **{name: value}, **beside)
+    }
+    case = changed(case, **changes)
     calm_ns = max(case.calm_ns, ELECTIONS_IN_RECOVERY * CaseKeys.of(case).raft.election_ms * MS)
     events_max = case.events_max * calm_ns // case.calm_ns
     disk = replace(case.disk, files=on_files)

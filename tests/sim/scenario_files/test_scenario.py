@@ -1,7 +1,5 @@
 """Scenario files: each mistake has an exact message, and each valid file survives rewriting."""
 
-from __future__ import annotations
-
 import ast
 from dataclasses import replace
 from importlib import import_module

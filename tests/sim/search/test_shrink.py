@@ -1,7 +1,5 @@
 """Failing cases become small and keep their violation. The bugs are planted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -14,6 +12,7 @@ from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.operations import LockOp, MemberOp, OpKind, PlainOp, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.core_engine.network.wire import size_of
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
@@ -127,8 +126,9 @@ def test_members_and_clients_are_removed_separately() -> None:
         return "held" if case.subject.jobs.clients >= 2 and {OpKind.LOCK, OpKind.REMOVE} <= {*kinds} else ""
 
     ops = (LockOp(MS, 4), MemberOp(MS, OpKind.REMOVE, 6), PlainOp(MS, OpKind.CLOSE, 1))
-    case = big_case().turned_into(JobsOnCore, jobs=JobsKnobs(clients=4, colocated=3), ops=ops)
-    case = case.changed(clocks=(SLOW_CLOCK,) * 10)
+    case = turned_into(big_case(), JobsOnCore)
+    case = case.with_subject(replace(case.subject, jobs=JobsKnobs(clients=4, colocated=3), ops=ops))
+    case = replace(case, clocks=(SLOW_CLOCK,) * 10)
     found = shrink(case, judged(judge)).case
     assert found.subject.jobs == JobsKnobs(clients=2, colocated=0)
     assert (found.subject.voters, [op.node for op in found.subject.ops]) == (1, [2, 1])

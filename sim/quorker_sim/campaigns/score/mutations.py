@@ -34,12 +34,12 @@ NOT_SIMULATED: Final = (
     "client/direct_sender.py", "member/machine_*", "member/memory.py", "member/shared_member.py",
     "network/certificate*", "network/credential_files.py", "network/sockets.py", "network/tls.py",
 )  # fmt: skip
-"""The real stack runs little or nothing of these files of the transport."""
+"""The stack engine runs little or nothing of these files of the transport."""
 WORKER_FILES: Final = (
     "locks.py", "worker/attempts.py", "worker/prefetch_backlog.py", "worker/executor.py", "worker/cancelled_jobs.py",
     "worker/large_results.py", "worker/large_value_sweep.py", "worker/reports.py", "worker/timeouts.py", "worker/worker.py",
 )  # fmt: skip
-"""The real stack runs these files of the worker. It has no child processes and no watchdog."""
+"""The stack engine runs these files of the worker. It has no child processes and no watchdog."""
 CHECKING_FILES: Final = ("raft/invariants.py",)
 CHECKING_FUNCTIONS: Final = ("problems",)
 LEAVING: Final = (ast.Return, ast.Raise, ast.Continue, ast.Break)
@@ -195,7 +195,7 @@ class Mutator(ast.NodeTransformer):
 
 
 def simulated_files() -> list[str]:
-    """Return the files of the core, and those around it that the real stack runs."""
+    """Return the files of the core, and those around it that the stack engine runs."""
     folder = path_of("transport")
     paths = sorted(path.relative_to(folder) for path in folder.rglob("*.py"))
     transport = [f"transport/{path.as_posix()}" for path in paths if not any(map(path.match, NOT_SIMULATED))]

@@ -7,7 +7,7 @@ really happen.
 from enum import StrEnum
 from typing import Final
 
-CALL_SECONDS: Final = 4.0  # the timeout of calls on the real stack, in a case without `timing`
+CALL_SECONDS: Final = 4.0  # the timeout of calls on the stack engine, in a case without `timing`
 BRIEF_HOLDS_MS: Final = 50  # how long the actions `brief-locks` and `brief-fetches` begin new calls
 FETCH_EVENTS: Final = (
     "entered late", "taken back", "kept by a refused commit", "cleaned up after a cancel", "acknowledged in doubt",
@@ -31,7 +31,7 @@ class Held(StrEnum):
     RENEWED = "renewed fetch"
 
 
-class Trouble(StrEnum):
+class Disruption(StrEnum):
     """Says what happens to that process.
 
     * Cut off, frozen: it is isolated or frozen until near its local deadline, or until its session
@@ -72,24 +72,24 @@ class Stake(StrEnum):
     A1 = "one member failed beside a healthy holder"
 
 
-ROUND: Final = len(Held) * len(Trouble)  # So many consecutive seeds have each situation once.
+ROUND: Final = len(Held) * len(Disruption)  # So many consecutive seeds have each situation once.
 
 
-def name_of(held: Held, trouble: Trouble) -> str:
-    return f"{held}: {trouble}"
+def name_of(held: Held, disruption: Disruption) -> str:
+    return f"{held}: {disruption}"
 
 
-def situation_of(seed: int) -> tuple[Held, Trouble]:
+def situation_of(seed: int) -> tuple[Held, Disruption]:
     """Return the situation whose turn it is. The lengths of the two lists have no common divisor,
     so each seed moves on in both, and no pair returns before all others have had their turn."""
-    return [*Held][seed % len(Held)], [*Trouble][seed % len(Trouble)]
+    return [*Held][seed % len(Held)], [*Disruption][seed % len(Disruption)]
 
 
 OF_LEASES: Final = {
     **{
-        name_of(held, trouble): f"a process meets this trouble while it has a {held}"
+        name_of(held, disruption): f"a process meets this trouble while it has a {held}"
         for held in Held
-        for trouble in Trouble
+        for disruption in Disruption
     },
     **{stake.value: f"guarantee {stake.name} is exercised" for stake in Stake},
 }

@@ -4,7 +4,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeAlias
 
-from quorker_sim.cluster.cases.operations import QUEUES, Op, OpKind, op_with
+from quorker_sim.cluster.cases.operations import QUEUES, RECORDS, EnqueueOp, Op, OpKind, op_with
 
 Parts: TypeAlias = Mapping[str, tuple[int, Sequence[object]]]
 """Maps each field of an operation to the position of its lowest bit in the encoding number, and to
@@ -72,6 +72,10 @@ def op_from_number(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
     """Return an operation whose options are decoded from the bits of `number`."""
     options = {name: _decoded(part, number) for name, part in PARTS.get(kind, DRAWN).items()}
     return op_with(RECORDS[kind], {"at_ns": at_ns, "kind": kind, "node": node, **options})
+
+
+def enqueue_from_number(at_ns: int, node: int, number: int = 1) -> EnqueueOp:
+    return op_from_number(at_ns, K.ENQUEUE, node, number).of(EnqueueOp)
 
 
 def _decoded(part: tuple[int, Sequence[object]], number: int) -> object:

@@ -108,6 +108,11 @@ class Op:
     def __post_init__(self) -> None:
         assert isinstance(self, RECORDS[self.kind]), self
 
+    def of[T: Op](self, record: type[T]) -> T:
+        """Return this operation, which must have that record."""
+        assert isinstance(self, record), self
+        return self
+
     def with_defaults(self) -> Self:
         """Return the operation with default options. The choice of a voter to remove is kept."""
         options = (each for each in fields(self) if each.init and each.kw_only and each.name != "replaces")

@@ -266,7 +266,7 @@ class OnCore(Members):
         return self.raft.election_ms
 
     def why_idle(self, fault: Fault, disk: DiskKnobs) -> Iterator[str]:
-        if On.FAST not in rule_of(fault.kind).on and not fault.waits:
+        if On.CORE not in rule_of(fault.kind).on and not fault.waits:
             yield f"kind: {fault.kind} strikes the real stack only; add real = true, or simulate an App"
         yield from super().why_idle(fault, disk)
 
@@ -349,6 +349,11 @@ class OnStack(WithClients):
         return self.jobs.ttl_ms if self.timing else TIMINGS[self.profile].session_ttl_ms
 
     @property
+    def last_worker(self) -> int:
+        """Return the number of the last client with the lease of a worker."""
+        return self.clients
+
+    @property
     def skips_missed_faults(self) -> bool:
         """Return whether a fault that finds its process down has no end either."""
         return False
@@ -418,6 +423,10 @@ class Deployment(OnStack):
         app = ",".join((self.deployment.app, *self.deployment.versions))
         folder = self.deployment.folder
         return f"{folder}/{app}" if app and folder != "." else app
+
+    @property
+    def last_worker(self) -> int:
+        return self.clients - 1
 
     @property
     def without(self) -> tuple[str, ...]:

@@ -73,7 +73,7 @@ def misses_of_cluster(reports: Sequence[RunReport], *, are_all: bool) -> list[st
     return [*missed, *shortened_jobs(reports)]
 
 
-def doubts_of_twins(case: Case) -> Iterator[str]:
+def doubts_of_stand_ins(case: Case) -> Iterator[str]:
     """Yield a warning if a case that is about to run looks like a deployment, and is none."""
     if isinstance(case.subject, BareRaft | JobsOnCore) and case.subject.timing:
         yield (
@@ -135,6 +135,6 @@ def shortened_jobs(reports: Sequence[RunReport]) -> Iterator[str]:
         )
 
 
-def warn_of_twins(case: Case) -> None:
-    for doubt in doubts_of_twins(case):
+def warn_of_stand_ins(case: Case) -> None:
+    for doubt in doubts_of_stand_ins(case):
         warn(doubt)

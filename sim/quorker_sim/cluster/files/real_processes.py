@@ -121,7 +121,7 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     if given.simulation:  # Its other keys belong to that simulation.
         return {"the key simulation": REASONS["simulation"]}
     if given.deployment:
-        return dict(_of_deployment(scenario.case))
+        return dict(_of_deployment(scenario.case.of(Deployment)))
     if given.timing:  # A file with [cluster] has other words for all its parts.
         return {"the key timing": REASONS["timing"]}
     possible = {*FAULTS, *OPS, *HONOURED, *LEFT_OUT}
@@ -133,7 +133,7 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 
 
-def _of_deployment(case: Case) -> Iterator[tuple[str, str]]:
+def _of_deployment(case: Case[Deployment]) -> Iterator[tuple[str, str]]:
     if case.subject.without:
         yield "the key without", "production code has no switch for its safeguards"
     for fault in case.plan:

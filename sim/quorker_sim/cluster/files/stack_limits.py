@@ -1,15 +1,14 @@
 """Says which keys, faults and operations the stack engine cannot run, and why."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from quorker_core.timing import election_range_ms
-from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.fault_table import KINDS, On, kinds_on
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.deployments.vocabulary import WORDS
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, OpKind
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.case_codec import slots_of
@@ -62,12 +61,12 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
         *OF_REAL_PROCESSES,
     ),
 }
-"""Lists, by section, the settings that the real stack takes from the case. For all other settings,
+"""Lists, by section, the settings that the stack engine takes from the case. For all other settings,
 real processes use their own values."""
 
 
 def problems(keys: CaseKeys) -> Iterator[str]:
-    """Yield what the real stack cannot do in this case, each with its key, reason and remedy."""
+    """Yield what the stack engine cannot do in this case, each with its key, reason and remedy."""
     if keys.jobs is None:
         yield "real: real members have a job store; add [jobs]"
     elif keys.jobs.durable_jobs:
@@ -75,7 +74,7 @@ def problems(keys: CaseKeys) -> Iterator[str]:
     yield from (_refusal(name, name) for name in ("traps", "dead_in_calm") if getattr(keys, name))
     if sum(fault.kind in HARMFUL for fault in keys.plan) > (keys.voters >= 3 or keys.deployment is not None):
         yield "plan: real members survive one wipe or other loss of data, in a cluster of three or more; leave the others out"
-    if keys.jobs and keys.jobs.colocated and removes_members(keys.case) and not keys.deployment:
+    if keys.jobs and keys.jobs.colocated and removes_members(keys.ops) and not keys.deployment:
         yield "jobs.colocated: a real client would end with its removed member; set it to 0"
     of_clients = OF_APPLICATIONS if keys.application else (*OPS, K.USE)
     ops = (*of_clients, *OF_MEMBERSHIP)
@@ -102,7 +101,7 @@ def _refusal(key: str, what: str) -> str:
 
 
 def unused_settings(keys: CaseKeys) -> Iterator[str]:
-    """Yield the keys of the settings that this case changes, and that the real stack lacks."""
+    """Yield the keys of the settings that this case changes, and that the stack engine lacks."""
     for section in SETTINGS:
         knobs = getattr(keys, section)
         usable = _usable(keys, section)
@@ -122,5 +121,5 @@ def _usable(keys: CaseKeys, section: str) -> Any:
     return knobs and knobs.__class__(**{name: getattr(knobs, name) for name in names})
 
 
-def removes_members(case: Case) -> bool:
-    return any(op.kind in (K.REMOVE, K.SWAP) for op in case.subject.ops)
+def removes_members(ops: Iterable[Op]) -> bool:
+    return any(op.kind in (K.REMOVE, K.SWAP) for op in ops)

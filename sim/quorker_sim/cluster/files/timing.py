@@ -20,8 +20,8 @@ from quorker_sim.world.units import MS, SECOND
 
 K = FaultKind
 BARE: Final = {"at", "kind", "node"}
-OF_REAL_STACK: Final = ("ttl", "timing")
-OF_TWINS: Final = ("ttl", "election", "heartbeat", "retransmit", "stuck")
+OF_STACK: Final = ("ttl", "timing")
+OF_STAND_INS: Final = ("ttl", "election", "heartbeat", "retransmit", "stuck")
 # The event budget of a scenario has these shares for each member and client.
 EVENTS_PER_SECOND: Final = 1_000
 EVENTS_PER_HEARTBEAT: Final = 10
@@ -68,7 +68,7 @@ def keep_timeouts(keys: CaseKeys, table: Table) -> None:
         knobs = getattr(keys, section)
         for slot in slots_of(knobs.__class__):
             value = getattr(knobs, slot.attribute)
-            if slot.key in (OF_REAL_STACK if keys.real else OF_TWINS):
+            if slot.key in (OF_STACK if keys.real else OF_STAND_INS):
                 table.setdefault(section, {})[slot.key] = value if slot.words else slot.unit.write(value)
 
 
@@ -94,7 +94,7 @@ def _requests_of(op: Op, chaos_ns: int) -> int:
 
 
 def doubts_of_timing(keys: CaseKeys, written: Container[str]) -> Iterator[str]:
-    """Yield where the real stack with `timing` will not answer as a real cluster does. `written`
+    """Yield where the stack engine with `timing` will not answer as a real cluster does. `written`
     has the keys of the scenario."""
     if not (keys.real and keys.timing and keys.jobs) or keys.simulation or keys.deployment:
         return

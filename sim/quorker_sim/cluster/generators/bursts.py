@@ -13,7 +13,7 @@ from quorker_sim.cases.case import Case, by_time, with_plan
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, LockOp, Op, OpKind
+from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, EnqueueOp, LockOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.core_engine.network.message_keys import FILTERED
@@ -42,7 +42,7 @@ def in_bursts(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     ):
         if (draw := Stream(case.seed, "in bursts", purpose)).chance(share_ppm):
             case = change(draw, case, case.subject.jobs)
-    return case.changed(ops=by_time(case.subject.ops))
+    return case.with_subject(replace(case.subject, ops=by_time(case.subject.ops)))
 
 
 def _first_leader_ns(case: Case[JobsOnCore]) -> int:
@@ -62,7 +62,9 @@ def _gathered(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Case[Job
         op if op.kind in OF_MEMBERSHIP else replace(op, at_ns=draw.choice(begins) + draw.below(width_ns))
         for op in case.subject.ops
     ]
-    return case.changed(ops=tuple(ops), jobs=replace(jobs, work_ms=min(jobs.work_ms, WORK_MS_MAX)))
+    return case.with_subject(
+        replace(case.subject, ops=tuple(ops), jobs=replace(jobs, work_ms=min(jobs.work_ms, WORK_MS_MAX)))
+    )
 
 
 def _draw_ops(draw: Stream, case: Case[JobsOnCore], kinds: tuple[OpKind, ...], count: int) -> list[Op]:
@@ -78,16 +80,25 @@ def _contending(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Case[J
     at_ns = draw.between(_first_leader_ns(case), case.chaos_ns)
     clients = range(1, jobs.clients + 1)
     locks = [LockOp(at_ns, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
-    unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _draw_ops(draw, case, (K.ENQUEUE,), 6)]
-    return case.changed(ops=(*case.subject.ops, *locks, *unique))
+    unique = [
+        replace(op.of(EnqueueOp), at_ns=at_ns, unique=True, key=0)
+        for op in _draw_ops(draw, case, (K.ENQUEUE,), 6)
+    ]
+    return case.with_subject(replace(case.subject, ops=(*case.subject.ops, *locks, *unique)))
 
 
 def _mixing_up(draw: Stream, case: Case[JobsOnCore], _: JobsKnobs) -> Case[JobsOnCore]:
-    return case.changed(ops=(*case.subject.ops, *_draw_ops(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10)))
+    return case.with_subject(
+        replace(
+            case.subject, ops=(*case.subject.ops, *_draw_ops(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10))
+        )
+    )
 
 
 def _spreading(draw: Stream, case: Case[JobsOnCore], _: JobsKnobs) -> Case[JobsOnCore]:
-    return case.changed(ops=(*case.subject.ops, *_draw_ops(draw, case, (K.SPREAD,), 1)))
+    return case.with_subject(
+        replace(case.subject, ops=(*case.subject.ops, *_draw_ops(draw, case, (K.SPREAD,), 1)))
+    )
 
 
 def _reading_behind(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Case[JobsOnCore]:
@@ -102,8 +113,12 @@ def _reading_behind(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Ca
         )
         for _ in range(6)
     ]
-    case = case.changed(
-        ops=(*case.subject.ops, write, *reads), jobs=replace(jobs, colocated=max(1, jobs.colocated))
+    case = case.with_subject(
+        replace(
+            case.subject,
+            ops=(*case.subject.ops, write, *reads),
+            jobs=replace(jobs, colocated=max(1, jobs.colocated)),
+        )
     )
     return with_plan(case, [Fault(at_ns, FaultKind.FILTER, for_ns, node=1, amount=APPENDS)])
 
@@ -118,7 +133,7 @@ def _handing_over(draw: Stream, case: Case[JobsOnCore], _: JobsKnobs) -> Case[Jo
     kind = draw.choice((FaultKind.CRASH, FaultKind.CRASH, FaultKind.PAUSE))
     end = Fault(min(at_ns + later_ns, case.chaos_ns), kind, draw.log_uniform(MS, case.chaos_ns), node=node)
     if case.subject.voters > 2 and not case.subject.spares and draw.chance(500_000):
-        case = case.changed(dead_in_calm=1)
+        case = case.with_subject(replace(case.subject, dead_in_calm=1))
         (node,) = Stream(case.seed, "calm").sample(case.nodes, 1)  # the node that `Phases` keeps down
         at_ns = case.chaos_ns - draw.between(MS, 10 * MS)
         end = Fault(at_ns + 10 * US, FaultKind.CRASH, case.chaos_ns, node=node)
@@ -134,10 +149,16 @@ def _in_small_store(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Ca
     max_jobs = draw.log_uniform(3, 30)
     max_locks = draw.between(1, 2)
     jobs = replace(jobs, least_retention_ms=draw.choice((0, 0, 200)), max_jobs=max_jobs, max_locks=max_locks)
-    return case.changed(
-        jobs=jobs, ops=(*case.subject.ops, *_draw_ops(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8))
+    return case.with_subject(
+        replace(
+            case.subject,
+            jobs=jobs,
+            ops=(*case.subject.ops, *_draw_ops(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8)),
+        )
     )
 
 
 def _in_small_chunks(draw: Stream, case: Case[JobsOnCore], _: JobsKnobs) -> Case[JobsOnCore]:
-    return case.changed(machine=replace(case.subject.machine, chunk_bytes=draw.log_uniform(32, 1_024)))
+    return case.with_subject(
+        replace(case.subject, machine=replace(case.subject.machine, chunk_bytes=draw.log_uniform(32, 1_024)))
+    )

@@ -7,16 +7,16 @@ of faults and operations need their own stream, not a place in the tuples here.
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, CaseT, by_time
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.devices import GROUPED_MAX, LATENCIES, DiskKnobs
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.faults import FaultKind, Point, Trap
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind
-from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore, JobsOnStack
-from quorker_sim.cluster.cases.variants import obstacle, with_ops
-from quorker_sim.cluster.generators import on_stack as real_stack
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack, Members, OnCore
+from quorker_sim.cluster.cases.variants import obstacle, turned_into, with_ops
+from quorker_sim.cluster.generators import on_stack
 from quorker_sim.cluster.generators.bursts import in_bursts
 from quorker_sim.cluster.generators.clients import (
     OF_LEADERS,
@@ -78,7 +78,7 @@ class Profile:
     trials: bool = False  # each run puts one kind of lease at risk
     disk_trials: bool = False  # in each run, a member has one kind of trouble with its data
     wait_trials: bool = False  # each run has leases of minutes, and new work long after its faults
-    actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
+    actions: tuple[str, ...] = ()  # if there are any, the clients of the stack engine run an App
     store_alone: bool = False  # one job store runs without a cluster, and makes up to `ops_max` moves
     # A renamed profile seeds its random draws with this former name, so that its cases stay the
     # same.
@@ -113,8 +113,8 @@ def jobs_case(seed: int, profile: Profile) -> Case[JobsOnCore]:
 def stack_case(seed: int, profile: Profile) -> Case[JobsOnStack]:
     draw = stream_of(seed, profile)
     draft = drafted(draw, seed, profile)
-    case = real_stack.drawn(draft, profile.faults_max, profile.ops_max)
-    return real_stack.with_changes_of_members(draw, case) if draft.subject.spares else case
+    case = on_stack.drawn(draft, profile.faults_max, profile.ops_max)
+    return on_stack.with_changes_of_members(draw, case) if draft.subject.spares else case
 
 
 def plain_raft_case(seed: int, profile: Profile) -> Case[BareRaft]:
@@ -127,7 +127,8 @@ def plain_raft_case(seed: int, profile: Profile) -> Case[BareRaft]:
 
 def plain_jobs_case(seed: int, profile: Profile) -> Case[JobsOnCore]:
     draft = drafted(stream_of(seed, profile), seed, profile)
-    case = draft.turned_into(JobsOnCore, jobs=_jobs(seed, draft.subject.voters))
+    case = turned_into(draft, JobsOnCore)
+    case = case.with_subject(replace(case.subject, jobs=_jobs(seed, draft.subject.voters)))
     case = _with_ops(with_restarts(_with_faults(case, profile)), profile)
     if profile.bursts:
         case = in_bursts(case)
@@ -176,13 +177,13 @@ def drafted(draw: Stream, seed: int, profile: Profile) -> Case[BareRaft]:
     )
 
 
-def _finished(case: CoreCaseT, profile: Profile) -> CoreCaseT:
+def _finished[S: OnCore](case: Case[S], profile: Profile) -> Case[S]:
     case = without_idle_faults(case)
     is_steady = not obstacle(case) and Stream(case.seed, "steadiness").chance(profile.steady_ppm)
-    return case.changed(steady=is_steady)
+    return case.with_subject(replace(case.subject, steady=is_steady))
 
 
-def _with_faults(case: CaseT, profile: Profile) -> CaseT:
+def _with_faults[S: Members](case: Case[S], profile: Profile) -> Case[S]:
     """Add faults of only a few kinds, so that rare combinations of them occur."""
     draw = Stream(case.seed, "plan")
     kinds = [*draw.sample(OF_MEMBERS, draw.between(1, 4)), *draw.sample(LIKELY, draw.between(0, 3))]
@@ -197,11 +198,11 @@ def _with_ops(case: Case[JobsOnCore], profile: Profile) -> Case[JobsOnCore]:
     ops = _of_clients(Stream(case.seed, "client ops"), profile, case.subject.jobs.clients, case.chaos_ns)
     if case.subject.spares:
         ops = by_time((*ops, *_churn(Stream(case.seed, "churn beside jobs"), profile, case)))
-    case = with_more_operations(case.changed(ops=ops), profile.ops_max)
+    case = with_more_operations(case.with_subject(replace(case.subject, ops=ops)), profile.ops_max)
     return _with_new_members(with_every_operation(case) if profile.mixed else case)
 
 
-def _with_new_members(case: CaseT) -> CaseT:
+def _with_new_members[S: Members](case: Case[S]) -> Case[S]:
     """Return the case, for some seeds with an operator who adds spare nodes."""
     draw = Stream(case.seed, "new members")
     if not case.subject.spares or not draw.chance(500_000):

@@ -10,10 +10,10 @@ from quorker_core.member.upgrade import CHECK_MS
 from quorker_sim.cases.case import Case, by_time, with_plan
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Target
-from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Op, OpKind, PauseQueueOp
+from quorker_sim.cluster.cases.numbered_ops import enqueue_from_number, op_from_number
+from quorker_sim.cluster.cases.operations import EnqueueOp, Op, OpKind, PauseQueueOp, RecurOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.cluster.cases.variants import with_jobs, with_ops
+from quorker_sim.cluster.cases.variants import changes_versions, with_jobs, with_ops
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -86,7 +86,10 @@ def _by_storage_api(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
         else op
         for op in case.subject.ops
     ]
-    return with_jobs(case.changed(ops=tuple(ops)), invisibility_ms=draw.choice((300_000, 1_500, 300)))
+    return with_jobs(
+        case.with_subject(replace(case.subject, ops=tuple(ops))),
+        invisibility_ms=draw.choice((300_000, 1_500, 300)),
+    )
 
 
 def _under_limits(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
@@ -101,7 +104,7 @@ def _under_limits(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
         else op
         for op in case.subject.ops
     ]
-    return case.changed(ops=tuple(ops))
+    return case.with_subject(replace(case.subject, ops=tuple(ops)))
 
 
 # ---------------------------------------------------------------------- everything at once
@@ -141,14 +144,14 @@ def with_every_operation(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     for name in ("tick", "tock"):
         number = draw.below(2 * WORD)
         declared = op_from_number(draw.below(chaos_ns // 8), K.RECUR, draw.between(1, clients), number)
-        ops.append(replace(declared, name=name, act="every"))
+        ops.append(replace(declared.of(RecurOp), name=name, act="every"))
     for _ in range(SAME_KEY):
         at_ns = draw.below(chaos_ns)
         number = draw.below(2 * WORD)
         for later_ns in (0, draw.below(50 * MS)):
-            enqueue = op_from_number(at_ns + later_ns, K.ENQUEUE, draw.between(1, clients), number)
+            enqueue = enqueue_from_number(at_ns + later_ns, draw.between(1, clients), number)
             ops.append(replace(enqueue, unique=True))
-    killer = op_from_number(draw.below(chaos_ns), K.ENQUEUE, draw.between(1, clients))
+    killer = enqueue_from_number(draw.below(chaos_ns), draw.between(1, clients))
     paused_ns = draw.below(chaos_ns // 2)
     queue = ("default", "other")[draw.below(2)]
     resumed_ns = paused_ns + draw.below(chaos_ns // 2)
@@ -159,7 +162,7 @@ def with_every_operation(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     ]
     strikes = [_strike(draw, case, kind) for kind in STRIKES]
     knobs = {"invisibility_ms": draw.choice((1_500, 300)), "max_lost_deliveries": draw.between(2, 4)}
-    return with_jobs(with_plan(case.changed(ops=by_time(ops)), strikes), **knobs)
+    return with_jobs(with_plan(case.with_subject(replace(case.subject, ops=by_time(ops))), strikes), **knobs)
 
 
 def _strike(draw: Stream, case: Case[JobsOnCore], kind: FaultKind) -> Fault:
@@ -176,18 +179,18 @@ def _strike(draw: Stream, case: Case[JobsOnCore], kind: FaultKind) -> Fault:
 def using_level_5(case: Case[JobsOnCore], *, always_administers: bool) -> Case[JobsOnCore]:
     """Return the case with features of format level 5: some schedules get dates, and some enqueues
     ask whether their job existed. A cluster at an older level refuses both."""
-    if case.subject.jobs.supports < 5 and not case.changes_versions:
+    if case.subject.jobs.supports < 5 and not changes_versions(case):
         return case
     draw = Stream(case.seed, "level 5")
 
     def changed(op: Op) -> Op:
-        if op.kind is OpKind.ENQUEUE and op.unique:
+        if isinstance(op, EnqueueOp) and op.unique:
             return replace(op, asks_existed=draw.chance(500_000))
-        if op.kind is OpKind.RECUR and draw.chance(300_000):
+        if isinstance(op, RecurOp) and draw.chance(300_000):
             return replace(op, start_ms=draw.choice((0, 1, 150, 600)), end_ms=draw.choice((0, 400, 1_500)))
         return op
 
-    case = case.changed(ops=tuple(map(changed, case.subject.ops)))
+    case = case.with_subject(replace(case.subject, ops=tuple(map(changed, case.subject.ops))))
     operator = Stream(case.seed, "operator")
     if not (operator.chance(250_000) or always_administers):
         return case
@@ -197,7 +200,9 @@ def using_level_5(case: Case[JobsOnCore], *, always_administers: bool) -> Case[J
 def with_durable_jobs(case: Case[JobsOnCore], count: int) -> Case[JobsOnCore]:
     """Return the case with durable jobs. The reference model does not support durable jobs, so the
     run does not use it."""
-    case = case.changed(dead_in_calm=0, events_max=case.events_max + 10_000 * count)
+    case = replace(
+        case, subject=replace(case.subject, dead_in_calm=0), events_max=case.events_max + 10_000 * count
+    )
     return with_jobs(case, durable_jobs=count, work_ms=20)
 
 
@@ -206,7 +211,7 @@ def with_drawn_operations(case: Case[JobsOnCore], most: int, durable_ppm: int) -
     get durable jobs, if all members always have the newest format level. Earlier levels count the
     woken jobs of a tenant differently after a restart."""
     draw = Stream(case.seed, "drawn")
-    may_be_durable = case.subject.jobs.supports == NEWEST and not case.changes_versions
+    may_be_durable = case.subject.jobs.supports == NEWEST and not changes_versions(case)
     if draw.chance(durable_ppm) and may_be_durable:
         case = with_durable_jobs(case, draw.between(1, 3))
     ops = [
@@ -224,13 +229,19 @@ def with_drawn_operations(case: Case[JobsOnCore], most: int, durable_ppm: int) -
 def after_warm_up(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case with its faults and operations delayed, for most seeds. A new cluster takes
     no commands until it has a leader and has raised its format level, which a check may delay."""
-    if case.changes_versions or Stream(case.seed, "warm-up").chance(150_000):
+    if changes_versions(case) or Stream(case.seed, "warm-up").chance(150_000):
         return case
     wait_ns = (3 * case.subject.raft.election_ms + (CHECK_MS if case.subject.voters > 1 else 0)) * MS
     plan = tuple(replace(fault, at_ns=fault.at_ns + wait_ns) for fault in case.plan)
     ops = tuple(replace(op, at_ns=op.at_ns + wait_ns) for op in case.subject.ops)
     events_max = case.events_max + 20 * len(case.nodes) * wait_ns // MS
-    return case.changed(plan=plan, ops=ops, chaos_ns=case.chaos_ns + wait_ns, events_max=events_max)
+    return replace(
+        case,
+        subject=replace(case.subject, ops=ops),
+        plan=plan,
+        chaos_ns=case.chaos_ns + wait_ns,
+        events_max=events_max,
+    )
 
 
 def _with_backlog(case: Case[JobsOnCore]) -> Case[JobsOnCore]:

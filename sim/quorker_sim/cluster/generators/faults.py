@@ -6,13 +6,13 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case, CaseT, with_plan
+from quorker_sim.cases.case import Case, with_plan
 from quorker_sim.cases.fault_rules import DAMAGE, DAMAGE_OF_FILES, DAMAGE_OF_LOGS, without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.operations import DrawnOp, JobOp, OpKind
-from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, Members, OnCore
 from quorker_sim.cluster.cases.variants import UNNOTICED, at_level, with_jobs, with_ops
 from quorker_sim.generators.world import draw_fault, draw_some, narrowed
 from quorker_sim.world.randomness import Stream
@@ -31,7 +31,7 @@ OF_FIRST_STARTS: Final = (
 )  # fmt: skip
 
 
-def with_network_faults(case: CaseT, faults_max: int) -> CaseT:
+def with_network_faults[S: Members](case: Case[S], faults_max: int) -> Case[S]:
     """Return the case, for some seeds with links that have little bandwidth, carry messages in
     their real encoding or have further faults."""
     draw = Stream(case.seed, "network, further")
@@ -42,7 +42,7 @@ def with_network_faults(case: CaseT, faults_max: int) -> CaseT:
     )
 
 
-def with_wrong_hosts(case: CaseT, faults_max: int) -> CaseT:
+def with_wrong_hosts[S: Members](case: Case[S], faults_max: int) -> Case[S]:
     """Return the case, for some seeds with wrong wall clocks, wrong clocks of clients and slow
     members."""
     draw = Stream(case.seed, "hosts, further")
@@ -50,7 +50,7 @@ def with_wrong_hosts(case: CaseT, faults_max: int) -> CaseT:
     return with_plan(case, draw_some(draw, case, kinds, faults_max // 3)) if draw.chance(300_000) else case
 
 
-def with_operators(case: CaseT) -> CaseT:
+def with_operators[S: Members](case: Case[S]) -> Case[S]:
     """Return the case, for some seeds with an operator who requests a leadership transfer at any
     member."""
     draw = Stream(case.seed, "operators")
@@ -173,18 +173,18 @@ def with_troubled_raise(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     points = [(Point.ELECTED, draw.between(2, 4))]
     points += [(Point.RAISE_ISSUED, nth) for nth in (1, 2, 3) if draw.chance(400_000)]
     traps = [Trap(point, nth, draw.log_uniform(MS, election_ns)) for point, nth in points]
-    case = with_plan(case, faults).changed(traps=(*case.traps, *traps))
+    case = replace(with_plan(case, faults), traps=(*case.traps, *traps))
     return with_jobs(case, serves_from=draw.choice((NEWEST - 1, NEWEST, NEWEST)))
 
 
-def with_crashes_at_first_start(case: CoreCaseT) -> CoreCaseT:
+def with_crashes_at_first_start[S: OnCore](case: Case[S]) -> Case[S]:
     """Return the case with crashes at some of the first elections, writes and applied entries."""
     draw = Stream(case.seed, "first start")
     traps = [
         Trap(point, draw.log_uniform(1, 3 * case.subject.voters), draw.log_uniform(MS, case.chaos_ns // 4))
         for point in draw.sample(OF_FIRST_STARTS, draw.between(1, 3))
     ]
-    return case.changed(traps=(*case.traps, *traps))
+    return replace(case, traps=(*case.traps, *traps))
 
 
 def _with_visitors(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
@@ -195,10 +195,12 @@ def _with_visitors(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     visitors_max = jobs.clients - jobs.colocated - 1
     if visitors_max < 1 or not draw.chance(500_000):
         return case
-    return case.changed(jobs=replace(jobs, visitors=draw.between(1, visitors_max)))
+    return case.with_subject(
+        replace(case.subject, jobs=replace(jobs, visitors=draw.between(1, visitors_max)))
+    )
 
 
-def _with_clocks_wrong_for_good(case: CaseT) -> CaseT:
+def _with_clocks_wrong_for_good[S: Members](case: Case[S]) -> Case[S]:
     """Return the case, for some seeds with wall clocks that are wrong by up to a year until they
     are corrected."""
     draw = Stream(case.seed, "clocks wrong for good")
@@ -210,7 +212,7 @@ def _with_clocks_wrong_for_good(case: CaseT) -> CaseT:
     )
 
 
-def with_damage(case: CoreCaseT, damage_max: int) -> CoreCaseT:
+def with_damage[S: OnCore](case: Case[S], damage_max: int) -> Case[S]:
     """Add faults that destroy synced data. All members must then restart for the recovery phase."""
     draw = Stream(case.seed, "damage")
     faults = [
@@ -224,10 +226,11 @@ def with_damage(case: CoreCaseT, damage_max: int) -> CoreCaseT:
         )
         for _ in range(draw.log_uniform(1, damage_max))
     ]
-    return with_plan(case, faults).changed(dead_in_calm=0)
+    case = with_plan(case, faults)
+    return case.with_subject(replace(case.subject, dead_in_calm=0))
 
 
-def on_files(case: CoreCaseT, share_ppm: int, faults_max: int) -> CoreCaseT:
+def on_files[S: OnCore](case: Case[S], share_ppm: int, faults_max: int) -> Case[S]:
     """Return the case, for a share of the seeds with the real storage on simulated files. These
     seeds also get file faults, some of which damage durable data."""
     draw = Stream(case.seed, "files")
@@ -244,7 +247,8 @@ def on_files(case: CoreCaseT, share_ppm: int, faults_max: int) -> CoreCaseT:
     if draw.chance(600_000) and not case.subject.spares:
         faults += draw_some(draw, case, DAMAGE_OF_FILES, faults_max // 4)
         dead = 0  # a member that lost its term and vote needs all other members before it may vote again
-    return with_plan(case, faults).changed(disk=disk, dead_in_calm=dead)
+    case = with_plan(case, faults)
+    return replace(case, subject=replace(case.subject, dead_in_calm=dead), disk=disk)
 
 
 @cache
@@ -255,4 +259,4 @@ def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = Fals
     beside = {kind for kind in FaultKind if missing.get(rule_of(kind).of)}
     beside |= DAMAGE if spares else set()
     beside |= {*UNNOTICED} if steady else set()
-    return tuple(kind for kind in kinds_on(On.FAST) if kind not in beside)
+    return tuple(kind for kind in kinds_on(On.CORE) if kind not in beside)

@@ -1,4 +1,4 @@
-"""Says which cases the real stack can run, and draws such cases."""
+"""Says which cases the stack engine can run, and draws such cases."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -11,8 +11,8 @@ from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind
-from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, StackCaseT
+from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind, SendOp
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, OnStack
 from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.files.stack_limits import FURTHER_OPS, LIKELY_OPS
 from quorker_sim.world.randomness import Stream
@@ -36,7 +36,7 @@ APP_FAULTS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH
 
 
 def drawn(case: Case[BareRaft], faults_max: int, ops_max: int) -> Case[JobsOnStack]:
-    """Return a case for the real stack with the seed, the size and the duration of `case`."""
+    """Return a case for the stack engine with the seed, the size and the duration of `case`."""
     draw = Stream(case.seed, "real stack")
     machine = case.subject.machine
     slots, work_ms = draw.choice(((2, 2), (2, 20), (8, 60), (16, 400)))
@@ -51,7 +51,7 @@ def drawn(case: Case[BareRaft], faults_max: int, ops_max: int) -> Case[JobsOnSta
 
     ops = [op_of(draw.choice(kinds)) for _ in range(ops_max)]
     if slots == 2 and draw.below(2):  # a backlog of short jobs makes workers prefetch
-        ops.append(replace(op_of(K.SEND), at_ns=case.chaos_ns // 3, count=48))
+        ops.append(replace(op_of(K.SEND).of(SendOp), at_ns=case.chaos_ns // 3, count=48))
     plan = by_time(draw_fault(draw, case) for _ in range(draw.between(2, faults_max)))
     real = Case(
         JobsOnStack(
@@ -78,24 +78,26 @@ def moment(draw: Stream, case: Case) -> int:
     return draw.between(READY_NS, case.chaos_ns)
 
 
-def with_changes_of_members(draw: Stream, case: StackCaseT) -> StackCaseT:
+def with_changes_of_members[S: OnStack](draw: Stream, case: Case[S]) -> Case[S]:
     """Return the case with two spare computers, and with an operator who changes the members. No
     client shares a member's process, because it would end when that member is removed."""
 
     jobs = replace(case.subject.jobs, colocated=0)
     ops = [*case.subject.ops]
-    case = case.changed(spares=2, clocks=(*case.clocks, *case.clocks[:2]), jobs=jobs)
+    case = replace(
+        case, subject=replace(case.subject, spares=2, jobs=jobs), clocks=(*case.clocks, *case.clocks[:2])
+    )
     for spare in case.nodes[case.subject.voters :][: draw.between(1, 2)]:
         at_ns = moment(draw, case)
         old = draw.between(1, case.subject.voters)
         kind = draw.choice((K.SWAP, K.SWAP, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE))
-        ops.append(Op(at_ns, kind, old if kind is K.REMOVE else spare, replaces=old if kind is K.SWAP else 1))
+        ops.append(op_from_number(at_ns, kind, old if kind is K.REMOVE else spare, old))
         if kind is K.ADD_LEARNER and draw.below(2):
             ops.append(MemberOp(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare))
-    return case.changed(ops=by_time(ops))
+    return case.with_subject(replace(case.subject, ops=by_time(ops)))
 
 
-def with_troubled_clients(draw: Stream, case: StackCaseT) -> StackCaseT:
+def with_troubled_clients[S: OnStack](draw: Stream, case: Case[S]) -> Case[S]:
     """Return the case, if it has faults, with some that cut clients off or cancel their calls."""
     if not case.plan or draw.below(2):
         return case

@@ -9,11 +9,11 @@ from typing import Final
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
-from quorker_sim.cases.case import Case, CaseT
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.fields import FieldValues
 from quorker_sim.cluster.cases.knobs import MachineKnobs, RaftKnobs, SizeKnobs
 from quorker_sim.cluster.cases.operations import OpKind
-from quorker_sim.cluster.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, WithClients
 from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.world.randomness import Stream
 
@@ -69,10 +69,12 @@ def with_settings(case: Case[BareRaft]) -> Case[BareRaft]:
     return _with_raft_settings(case, draw, draw.choice(SHARES_PPM), PROMPT_PPM)
 
 
-def _with_raft_settings(case: CoreCaseT, draw: Stream, share_ppm: int, prompt_ppm: int) -> CoreCaseT:
+def _with_raft_settings[S: OnCore](case: Case[S], draw: Stream, share_ppm: int, prompt_ppm: int) -> Case[S]:
     raft = _lowered(_real_raft(case.subject.raft, draw), draw, share_ppm)
     raft = replace(raft, max_append_bytes=min(raft.max_append_bytes, raft.max_inflight_bytes))
-    return case.changed(raft=raft, prompt=Stream(case.seed, "promptness").chance(prompt_ppm))
+    return case.with_subject(
+        replace(case.subject, raft=raft, prompt=Stream(case.seed, "promptness").chance(prompt_ppm))
+    )
 
 
 def with_store_settings(case: Case[JobsOnCore], *, may_fill_store: bool) -> Case[JobsOnCore]:
@@ -86,8 +88,12 @@ def with_store_settings(case: Case[JobsOnCore], *, may_fill_store: bool) -> Case
         spaced_snapshots=draw.chance(500_000),
         snapshot_failure_ppm=draw.choice((0, 0, 200_000, 600_000)),
     )
-    case = case.changed(
-        machine=_lowered(machine, draw, share_ppm // 2), sizes=_lowered(case.subject.sizes, draw, share_ppm)
+    case = case.with_subject(
+        replace(
+            case.subject,
+            machine=_lowered(machine, draw, share_ppm // 2),
+            sizes=_lowered(case.subject.sizes, draw, share_ppm),
+        )
     )
     if may_fill_store and draw.chance(60_000) and not case.subject.jobs.durable_jobs:
         return with_jobs(compared(case), max_bytes=draw.between(6_000, 16_000))
@@ -98,7 +104,7 @@ def with_store_settings(case: Case[JobsOnCore], *, may_fill_store: bool) -> Case
     )
 
 
-def compared(case: CaseT) -> CaseT:
+def compared[S: WithClients](case: Case[S]) -> Case[S]:
     """Return the case with all checks of the job store."""
     return with_jobs(case, compare_entries=True, expire_all=True)
 

@@ -147,7 +147,7 @@ class FileFaults(Faults[SimWorld, SimMember]):
         }  # fmt: skip
 
     def file_error(self, node: SimMember, _: Fault) -> None:
-        _files_of(node).trouble.failing_write = True
+        _files_of(node).faults.failing_write = True
 
     def file_full(self, node: SimMember, fault: Fault) -> End:
         fs = _files_of(node).fs

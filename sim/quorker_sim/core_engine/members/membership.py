@@ -1,6 +1,6 @@
 """Converts the membership operations of a case into Raft configuration changes."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.errors import Rejected
@@ -17,30 +17,24 @@ from quorker_core.member.membership_changes import (
 from quorker_core.member.replica import Replica
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Transition
 from quorker_core.raft.messages import EntryKind, NodeId
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind, SwapOp
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 
-
-def _one(kind: ChangeKind) -> Callable[[Op], ConfigChange]:
-    return lambda op: ConfigChange((ChangeStep(kind, op.node),))
-
-
-def _swap(op: Op) -> ConfigChange:
-    return ConfigChange(
-        (ChangeStep(ChangeKind.ADD_VOTER, op.node), ChangeStep(ChangeKind.REMOVE, op.replaces))
-    )
-
-
-CHANGES: Final[dict[OpKind, Callable[[Op], ConfigChange]]] = {
-    OpKind.ADD_VOTER: _one(ChangeKind.ADD_VOTER),
-    OpKind.ADD_LEARNER: _one(ChangeKind.ADD_LEARNER),
-    OpKind.ADD_MEMBER: _one(ChangeKind.ADD_LEARNER),
-    OpKind.REMOVE: _one(ChangeKind.REMOVE),
-    OpKind.SWAP: _swap,
+CHANGES: Final = {
+    OpKind.ADD_VOTER: ChangeKind.ADD_VOTER,
+    OpKind.ADD_LEARNER: ChangeKind.ADD_LEARNER,
+    OpKind.ADD_MEMBER: ChangeKind.ADD_LEARNER,
+    OpKind.REMOVE: ChangeKind.REMOVE,
+    OpKind.SWAP: ChangeKind.ADD_VOTER,
 }
-"""Maps each kind of operation to the membership change that it requests from the leader."""
+
+
+def change_of(op: Op) -> ConfigChange:
+    """Return the membership change that an operation requests from the leader."""
+    leaving = (ChangeStep(ChangeKind.REMOVE, op.replaces),) if isinstance(op, SwapOp) else ()
+    return ConfigChange((ChangeStep(CHANGES[op.kind], op.node), *leaving))
 
 
 def drawn_change(draw: Stream, nodes: Sequence[NodeId]) -> ConfigChange:
@@ -64,7 +58,7 @@ def address_of(node: NodeId) -> str:
 def planned(op: Op, view: ClusterView) -> MemberPlan | None:
     """Return the membership change that the leader proposes for `op`, or None if the leader
     refuses. Only `add-member` goes through all checks that an operator's request gets."""
-    change = CHANGES[op.kind](op)
+    change = change_of(op)
     if op.kind is not OpKind.ADD_MEMBER:
         return MemberPlan(change, rows_of(change))
     try:

@@ -11,12 +11,13 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.report import RunReport
 from quorker_sim.cluster.cases.broken_guarantees import table_entries
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name
 
 # The store's fuzzer runs these.
 PREVIEWS: Final = ("quorker.admin.bulk", "quorker.admin.paged_change", "quorker.admin.side_effects")
-BEYOND_TWINS: Final = (
+BEYOND_STAND_INS: Final = (
     "quorker.",
     "quorker_transport.",
     "quorker_core.disk",
@@ -49,8 +50,8 @@ class Guarantee:
 
     @property
     def real_code(self) -> list[str]:
-        """Return the part of its code that needs a run on the real stack."""
-        return [name for name in self.code if name.startswith(BEYOND_TWINS) and name not in PREVIEWS]
+        """Return the part of its code that needs a run on the stack engine."""
+        return [name for name in self.code if name.startswith(BEYOND_STAND_INS) and name not in PREVIEWS]
 
     @property
     def condition(self) -> str:
@@ -68,7 +69,7 @@ class Guarantee:
 
     def is_at_stake(self, report: RunReport) -> bool:
         """Return whether the guarantee's production code met one of its situations in this run."""
-        has_code = report.case.subject.has_production_code or not self.real_code
+        has_code = isinstance(report.case.subject, OnStack) or not self.real_code
         return has_code and any(situation in report.sometimes for situation in self.situations)
 
 

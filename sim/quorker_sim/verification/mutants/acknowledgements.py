@@ -10,7 +10,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.knobs import StoreKnobs
-from quorker_sim.cluster.cases.operations import Move
+from quorker_sim.cluster.cases.operations import Move, UseOp
 from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.general.results import KEPT
 from quorker_sim.oracles.general.steps import RECEIVED
@@ -29,7 +29,11 @@ def results_and_backlog(seed: int) -> Case:
 def unfit_signals(seed: int) -> Case:
     """Return a case without faults whose durable jobs get signals of the wrong type."""
     case = of_enqueues(seed)
-    return case.changed(ops=tuple(replace(op, action="unfit-signals") for op in case.subject.ops))
+    return case.with_subject(
+        replace(
+            case.subject, ops=tuple(replace(op.of(UseOp), action="unfit-signals") for op in case.subject.ops)
+        )
+    )
 
 
 def _evict_uncounted(tables: Tables, key: str) -> None:

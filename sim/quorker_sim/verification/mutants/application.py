@@ -81,7 +81,9 @@ def of_enqueues(seed: int) -> Case:
 def of_bodies(seed: int) -> Case:
     """Return a case like `of_enqueues`, with durable jobs that get signals and cancels."""
     case = of_enqueues(seed)
-    return case.changed(ops=tuple(replace(op, action="workflow") for op in case.subject.ops))
+    return case.with_subject(
+        replace(case.subject, ops=tuple(replace(op.of(UseOp), action="workflow") for op in case.subject.ops))
+    )
 
 
 def _cover_before_writing(

@@ -8,17 +8,27 @@ runs them too.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
-from typing import Any, Final
+from typing import Final, TypedDict, Unpack
 
-from quorker_sim.cases.case import Case, by_time
-from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.case import OF_WORLD, Case, by_time
+from quorker_sim.cases.devices import ClockKnobs, DiskKnobs, NetworkKnobs
 from quorker_sim.cases.fault_rules import mask_of_all, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.faults import Fault, FaultKind, Point, Target, Trap
-from quorker_sim.cases.fields import DRAW_MAX
+from quorker_sim.cases.fields import DRAW_MAX, FieldValues
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs, SizeKnobs
-from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, Move, Op, OpKind, ProposeOp
+from quorker_sim.cluster.cases.numbered_ops import enqueue_from_number, op_from_number
+from quorker_sim.cluster.cases.operations import (
+    EnqueueOp,
+    LockOp,
+    MemberOp,
+    Move,
+    Op,
+    OpKind,
+    ProposeOp,
+    RecurOp,
+    new_op,
+)
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
 from quorker_sim.cluster.cases.variants import at_level, obstacle, with_ops
 from quorker_sim.cluster.generators.cases import Profile
@@ -44,33 +54,56 @@ FILES_TRIO: Final = Profile("files trio", (3,), (300, 400), 1, 40, 0, files_ppm=
 HASTY: Final = {"election_ms": 20, "heartbeat_ms": 4}
 
 
-def _changed(case: Case, **changes: Any) -> Case:
-    """Return the case with these fields replaced. A dict as a value changes only the knobs that it
-    names. Faults after the chaos are left out, and so is a steady phase that the changes rule
-    out."""
-    knobs = {
-        name: replace(case.value_of(name), **value) if isinstance(value, dict) else value
-        for name, value in changes.items()
-    }
-    case = case.changed(**knobs)
+class Changes(TypedDict, total=False):
+    """Holds fields of a case or of its subject. A dict changes only the knobs that it names."""
+
+    chaos_ns: int
+    events_max: int
+    network: NetworkKnobs | FieldValues
+    disk: DiskKnobs | FieldValues
+    clocks: tuple[ClockKnobs, ...]
+    plan: tuple[Fault, ...]
+    traps: tuple[Trap, ...]
+    voters: int
+    spares: int
+    raft: RaftKnobs | FieldValues
+    machine: MachineKnobs
+    jobs: JobsKnobs | FieldValues
+    ops: tuple[Op, ...]
+    dead_in_calm: int
+    steady: bool
+
+
+def _changed[S: OnCore](case: Case[S], **changes: Unpack[Changes]) -> Case[S]:
+    """Return the case with these fields replaced. Faults after the chaos are left out, and so is a
+    steady phase that the changes rule out."""
+    of_world: FieldValues = {}
+    of_subject: FieldValues = {}
+    for name, value in changes.items():
+        record, values = (case, of_world) if name in OF_WORLD else (case.subject, of_subject)
+        values[name] = replace(getattr(record, name), **value) if isinstance(value, dict) else value
+    case = replace(case, subject=replace(case.subject, **of_subject), **of_world)
     plan = tuple(fault for fault in case.plan if fault.at_ns <= case.chaos_ns)
-    return case.changed(plan=plan, steady=case.value_of("steady") and not obstacle(case.of(OnCore)))
+    subject = replace(case.subject, steady=case.subject.steady and not obstacle(case))
+    return replace(case, subject=subject, plan=plan)
 
 
-def _staged(case: Case, **changes: object) -> Case:
+def _staged[S: OnCore](case: Case[S], **changes: Unpack[Changes]) -> Case[S]:
     """Return the case without its random faults and traps, and with `changes` applied."""
-    return _changed(case, **{"dead_in_calm": 0, "plan": (), "traps": ()} | changes)
+    usual: Changes = {"dead_in_calm": 0, "plan": (), "traps": ()}
+    return _changed(case, **usual | changes)
 
 
 def _times(case: Case, from_ms: int, every_ms: int) -> range:
     return range(from_ms * MS, case.chaos_ns, every_ms * MS)
 
 
-def _healthy(case: Case, **changes: object) -> Case:
+def _healthy[S: OnCore](case: Case[S], **changes: Unpack[Changes]) -> Case[S]:
     """Return the case without random faults, with correct clocks, and with the usual network and
     disks."""
-    usual = {"clocks": (), "network": NetworkKnobs(), "disk": DiskKnobs()}
-    return _staged(case, **usual | {"raft": RaftKnobs(election_ms=150, heartbeat_ms=30)} | changes)
+    raft = RaftKnobs(election_ms=150, heartbeat_ms=30)
+    usual: Changes = {"clocks": (), "network": NetworkKnobs(), "disk": DiskKnobs(), "raft": raft}
+    return _staged(case, **usual | changes)
 
 
 def _draw_ops(draw: Stream, times: range, kinds: Sequence[OpKind], clients: int) -> tuple[Op, ...]:
@@ -80,33 +113,29 @@ def _draw_ops(draw: Stream, times: range, kinds: Sequence[OpKind], clients: int)
     )
 
 
-def _clients_of(case: Case) -> int:
-    return case.subject.clients
-
-
 # ---------------------------------------------------------------------- runs of a campaign
 
 
-def short(seed: int) -> Case:
+def short(seed: int) -> Case[BareRaft]:
     return expand_plain(seed, SHORT)
 
 
-def churning(seed: int) -> Case:
+def churning(seed: int) -> Case[BareRaft]:
     """Return a case with membership changes in every run."""
     return expand_plain(seed, CHURN)
 
 
-def churning_at_work(seed: int) -> Case:
+def churning_at_work(seed: int) -> Case[JobsOnCore]:
     """Return a case with membership changes and a job store."""
     return expand_plain(seed, JOBS_CHURN)
 
 
-def busy(seed: int) -> Case:
+def busy(seed: int) -> Case[JobsOnCore]:
     """Return a case of members with a job store, and clients that work."""
     return expand_plain(seed, LONG_JOBS)
 
 
-def bursting(seed: int) -> Case:
+def bursting(seed: int) -> Case[JobsOnCore]:
     """Return a short case with a job store, whose operations come in bursts."""
     return expand_plain(seed, JOBS)
 
@@ -135,7 +164,7 @@ def steps_with_tenants(seed: int) -> Case:
     return store_case(next(paired), STORE.ops_max, "steps")
 
 
-def on_files(seed: int) -> Case:
+def on_files(seed: int) -> Case[BareRaft]:
     """Return a case whose disks are files."""
     return expand_plain(seed, FILES)
 
@@ -143,7 +172,7 @@ def on_files(seed: int) -> Case:
 # ---------------------------------------------------------------------- elections and replication
 
 
-def _collide(case: Case) -> Case:
+def _collide(case: Case[BareRaft]) -> Case[BareRaft]:
     return _staged(
         case,
         traps=tuple([Trap(Point.VOTED, nth, (1 + nth % 5) * MS) for nth in range(1, 30, 3)]),
@@ -153,23 +182,23 @@ def _collide(case: Case) -> Case:
     )
 
 
-def colliding(seed: int) -> Case:
+def colliding(seed: int) -> Case[BareRaft]:
     """Return a case with several candidates in every term: short elections, a slow network, and
     voters that crash after voting."""
     return _collide(expand_plain(seed, TRIO))
 
 
-def colliding_five(seed: int) -> Case:
+def colliding_five(seed: int) -> Case[BareRaft]:
     """Return a case like `colliding`, with five members and many duplicated messages."""
     return _changed(_collide(expand_plain(seed, FIVE)), network={"duplicate_ppm": 500_000})
 
 
-def colliding_politely(seed: int) -> Case:
+def colliding_politely(seed: int) -> Case[BareRaft]:
     """Return a case like `colliding`, with pre-votes."""
     return _changed(colliding(seed), raft={"pre_vote": True})
 
 
-def steady(seed: int) -> Case:
+def steady(seed: int) -> Case[BareRaft]:
     """Return a case of three healthy members, with the steady phase that checks leader stability
     and failover."""
     return _staged(
@@ -182,7 +211,7 @@ def steady(seed: int) -> Case:
     )
 
 
-def diverging(seed: int) -> Case:
+def diverging(seed: int) -> Case[BareRaft]:
     """Return a case in which leaders are cut off in turn while all members propose, with one entry
     per append."""
     draw = Stream(seed, "diverging")
@@ -206,7 +235,7 @@ def diverging(seed: int) -> Case:
     )
 
 
-def installing(seed: int) -> Case:
+def installing(seed: int) -> Case[BareRaft]:
     """Return a case like `diverging` with frequent snapshots and no log kept behind them, so that
     members that were cut off must install a snapshot."""
     return _changed(
@@ -218,7 +247,7 @@ def installing(seed: int) -> Case:
     )
 
 
-def swapping(seed: int) -> Case:
+def swapping(seed: int) -> Case[BareRaft]:
     """Return a case in which voters are constantly swapped while leaders are isolated and members
     are slow to apply entries."""
     draw = Stream(seed, "swapping")
@@ -244,7 +273,7 @@ def swapping(seed: int) -> Case:
     return _changed(case, plan=tuple(plan), traps=(), ops=tuple(ops), raft=HASTY, network={"median_ns": MS})
 
 
-def breaking(seed: int) -> Case:
+def breaking(seed: int) -> Case[BareRaft]:
     """Return a case that sends real bytes over connections that reset constantly, with snapshots
     and swapped voters."""
     draw = Stream(seed, "breaking")
@@ -260,7 +289,7 @@ def breaking(seed: int) -> Case:
 # ---------------------------------------------------------------------- reads
 
 
-def reading(seed: int) -> Case:
+def reading(seed: int) -> Case[BareRaft]:
     """Return a case in which leaders are cut off repeatedly, while all members serve reads."""
     draw = Stream(seed, "reading")
     case = expand_plain(seed, TRIO)
@@ -277,7 +306,7 @@ def reading(seed: int) -> Case:
     return _staged(case, plan=tuple(plan), ops=tuple(ops), raft=HASTY, network={"median_ns": MS})
 
 
-def forwarded_reads(seed: int) -> Case:
+def forwarded_reads(seed: int) -> Case[BareRaft]:
     """Return a case in which followers read and restart within milliseconds, while old answers are
     in flight."""
     draw = Stream(seed, "forwarded reads")
@@ -285,7 +314,7 @@ def forwarded_reads(seed: int) -> Case:
     at_ms = 150
     while at_ms < 900:
         kind = OpKind.READ if draw.chance(600_000) else OpKind.PROPOSE
-        ops.append(Op(at_ms * MS, kind, draw.between(1, 3)))
+        ops.append(new_op(at_ms * MS, kind, draw.between(1, 3)))
         at_ms += draw.between(1, 6)
     plan = [
         Fault(draw.between(150, 900) * MS, FaultKind.CRASH, draw.log_uniform(MS, 8 * MS), Target.FOLLOWER, draw.between(1, 3))
@@ -301,7 +330,7 @@ def forwarded_reads(seed: int) -> Case:
     )
 
 
-def asking(seed: int) -> Case:
+def asking(seed: int) -> Case[JobsOnCore]:
     """Return a case in which clients of isolated, frozen or slow members read those members' local
     state while other clients write."""
     draw = Stream(seed, "asking")
@@ -319,7 +348,7 @@ def asking(seed: int) -> Case:
     )
 
 
-def roaming(seed: int) -> Case:
+def roaming(seed: int) -> Case[JobsOnCore]:
     """Return a case like `asking`, whose clients switch to another member after a short silence."""
     return _changed(asking(seed), jobs={"colocated": 0, "stuck_ms": 60})
 
@@ -327,52 +356,52 @@ def roaming(seed: int) -> Case:
 # ---------------------------------------------------------------------- features of the job store
 
 
-def limited(seed: int) -> Case:
+def limited(seed: int) -> Case[JobsOnCore]:
     """Return a case in which clients mostly enqueue limited jobs, and move, pull and delete
     them."""
     case = busy(seed)
     kinds = (*[OpKind.LIMITED] * 4, OpKind.PULL, OpKind.DELETE, OpKind.FETCH)
-    ops = _draw_ops(Stream(seed, "limited"), _times(case, 200, 40), kinds, _clients_of(case))
-    return case.changed(ops=ops)
+    ops = _draw_ops(Stream(seed, "limited"), _times(case, 200, 40), kinds, case.subject.clients)
+    return case.with_subject(replace(case.subject, ops=ops))
 
 
-def busy_at_level_3(seed: int) -> Case:
+def busy_at_level_3(seed: int) -> Case[JobsOnCore]:
     """Return a case like `busy` at format level 3, where wall time never goes back and each
     completion is sent alone. At later levels, some of the mutants that use this case are
     harmless, and others are reported by a different oracle."""
     return at_level(busy(seed), 3)
 
 
-def working(seed: int) -> Case:
+def working(seed: int) -> Case[JobsOnCore]:
     """Return a case in which clients write job logs, change their slot allocation and pause each
     other."""
     case = busy(seed)
     kinds = (*[OpKind.JOURNAL] * 2, OpKind.DIVIDE, OpKind.PAUSE_SERVER, *[OpKind.ENQUEUE] * 2)
-    ops = _draw_ops(Stream(seed, "working"), _times(case, 200, 25), kinds, _clients_of(case))
-    return case.changed(ops=ops)
+    ops = _draw_ops(Stream(seed, "working"), _times(case, 200, 25), kinds, case.subject.clients)
+    return case.with_subject(replace(case.subject, ops=ops))
 
 
-def by_contract(seed: int) -> Case:
+def by_contract(seed: int) -> Case[JobsOnCore]:
     """Return a case without faults, in which clients use the storage API beside ordinary jobs."""
     case = busy(seed)
     kinds = (
         OpKind.CONTRACT, OpKind.CONTRACT, OpKind.OFFER, OpKind.FETCH, OpKind.FETCH, OpKind.OWNED_LOCK, OpKind.ENQUEUE,
         OpKind.COLLECT,
     )  # fmt: skip
-    ops = _draw_ops(Stream(seed, "by contract"), _times(case, 200, 40), kinds, _clients_of(case))
+    ops = _draw_ops(Stream(seed, "by contract"), _times(case, 200, 40), kinds, case.subject.clients)
     return _staged(case, ops=ops, jobs={"invisibility_ms": 300})
 
 
-def in_batches(seed: int) -> Case:
+def in_batches(seed: int) -> Case[JobsOnCore]:
     """Return a case in which clients make batches, and start, delete and cancel members, without
     faults."""
     case = busy(seed)
     kinds = (*[OpKind.BATCH] * 3, OpKind.JOIN, OpKind.CALL_OFF, OpKind.REQUEUE, OpKind.DELETE)
-    ops = _draw_ops(Stream(seed, "in batches"), _times(case, 200, 40), kinds, _clients_of(case))
+    ops = _draw_ops(Stream(seed, "in batches"), _times(case, 200, 40), kinds, case.subject.clients)
     return _staged(case, ops=ops, jobs={"work_ms": 40})
 
 
-def keeping_time(seed: int) -> Case:
+def keeping_time(seed: int) -> Case[JobsOnCore]:
     """Return a case in which clients edit, pause, trigger and remove recurring jobs, while leaders
     are cut off."""
     draw = Stream(seed, "keeping time")
@@ -390,19 +419,19 @@ def keeping_time(seed: int) -> Case:
     return _staged(case, plan=tuple(plan), ops=tuple(ops), clocks=(), network=network, jobs=jobs)
 
 
-def keeping_dates(seed: int) -> Case:
+def keeping_dates(seed: int) -> Case[JobsOnCore]:
     """Return a case like `keeping_time`, with a start date and an end date on every schedule."""
     case = keeping_time(seed)
-    ops = [replace(op, start_ms=50, end_ms=300) if op.kind is OpKind.RECUR else op for op in case.subject.ops]
-    return case.changed(ops=tuple(ops))
+    ops = [replace(op, start_ms=50, end_ms=300) if isinstance(op, RecurOp) else op for op in case.subject.ops]
+    return case.with_subject(replace(case.subject, ops=tuple(ops)))
 
 
-def wrong_for_good(seed: int) -> Case:
+def wrong_for_good(seed: int) -> Case[JobsOnCore]:
     """Return a case in which all wall clocks jump ahead and stay there, while schedules fire."""
     draw = Stream(seed, "wrong for good")
     case = keeping_time(seed)
     declared = [
-        replace(op_from_number(at_ms * MS, OpKind.RECUR, 1, 0), name=name, act=act)
+        replace(op_from_number(at_ms * MS, OpKind.RECUR, 1, 0).of(RecurOp), name=name, act=act)
         for at_ms, name, act in ((300, "tick", "cron"), (310, "tock", "every"))
     ]
     work = [
@@ -414,7 +443,7 @@ def wrong_for_good(seed: int) -> Case:
     return _changed(case, plan=(fault,), ops=(*declared, *work))
 
 
-def timed_delays(seed: int) -> Case:
+def timed_delays(seed: int) -> Case[JobsOnCore]:
     """Return a healthy case with two delays, which end when the clocks are right again. One was
     planned before the clocks jumped ahead or back, and the other one meanwhile."""
     draw = Stream(seed, "timed delays")
@@ -433,7 +462,7 @@ def timed_delays(seed: int) -> Case:
 # ---------------------------------------------------------------------- leases
 
 
-def cut_off(seed: int) -> Case:
+def cut_off(seed: int) -> Case[JobsOnCore]:
     """Return a case in which workers are cut off repeatedly for about the length of a lease."""
     draw = Stream(seed, "cut off")
     case = expand_plain(seed, TRIO_JOBS)
@@ -454,7 +483,7 @@ def cut_off(seed: int) -> Case:
     )
 
 
-def overloaded(seed: int) -> Case:
+def overloaded(seed: int) -> Case[JobsOnCore]:
     """Return a case like `cut_off`, with a slow disk, only one batch of commands in flight, small
     queues and too many requests."""
     case = cut_off(seed)
@@ -467,21 +496,23 @@ def overloaded(seed: int) -> Case:
     )
 
 
-def small_entries(seed: int) -> Case:
+def small_entries(seed: int) -> Case[JobsOnCore]:
     """Return a case like `overloaded`, in which few commands fill a log entry."""
-    return overloaded(seed).changed(sizes=SizeKnobs(entry_work=6), prompt=True)
+    case = overloaded(seed)
+    return case.with_subject(replace(case.subject, sizes=SizeKnobs(entry_work=6), prompt=True))
 
 
-def repeating(seed: int) -> Case:
+def repeating(seed: int) -> Case[JobsOnCore]:
     """Return a case like `overloaded`, with impatient clients, so that members refuse the
     second copy of a request whose first copy they have accepted."""
-    case = overloaded(seed).changed(chaos_ns=1_200 * MS, plan=(), ops=())
+    case = overloaded(seed)
+    case = replace(case, subject=replace(case.subject, ops=()), chaos_ns=1_200 * MS, plan=())
     draw = Stream(seed, "repeating")
     ops = [replace(op, patience_ms=draw.between(20, 90)) for op in _enqueued(draw, _times(case, 600, 15))]
     return _changed(case, ops=tuple(ops), disk=DiskKnobs(median_ns=30 * MS), jobs={"retransmit_ms": 15})
 
 
-def unanswered(seed: int) -> Case:
+def unanswered(seed: int) -> Case[JobsOnCore]:
     """Return a case in which all connections stall for about the length of a lease, while slow
     disks delay both the clients' last requests and the expiry of their sessions."""
     draw = Stream(seed, "unanswered")
@@ -503,11 +534,11 @@ def unanswered(seed: int) -> Case:
     )
 
 
-def _enqueued(draw: Stream, times: range) -> list[Op]:
-    return [op_from_number(at_ns, OpKind.ENQUEUE, draw.between(1, 4), draw.below(1 << 16)) for at_ns in times]
+def _enqueued(draw: Stream, times: range) -> list[EnqueueOp]:
+    return [enqueue_from_number(at_ns, draw.between(1, 4), draw.below(1 << 16)) for at_ns in times]
 
 
-def handing_over(seed: int) -> Case:
+def handing_over(seed: int) -> Case[JobsOnCore]:
     """Return a case in which workers crash, and leaders are asked to transfer to a member that
     cannot take over."""
     case = cut_off(seed)
@@ -519,7 +550,7 @@ def handing_over(seed: int) -> Case:
     return replace(case, plan=by_time(plan))
 
 
-def cut_off_from_leaders(seed: int) -> Case:
+def cut_off_from_leaders(seed: int) -> Case[JobsOnCore]:
     """Return a case in which followers lose the leader repeatedly, while their clients wait only
     briefly."""
     draw = Stream(seed, "cut off from leaders")
@@ -537,7 +568,7 @@ def cut_off_from_leaders(seed: int) -> Case:
     )
 
 
-def crowded(seed: int) -> Case:
+def crowded(seed: int) -> Case[JobsOnCore]:
     """Return a case with a small store, which evicts finished jobs to accept new ones."""
     draw = Stream(seed, "crowded")
     kinds = (OpKind.ENQUEUE, OpKind.ENQUEUE, OpKind.CHAIN, OpKind.BATCH, OpKind.DELETE)
@@ -552,18 +583,18 @@ def crowded(seed: int) -> Case:
             least_retention_ms=draw.choice((0, 300)),
         ),
     )
-    return case.changed(ops=_draw_ops(draw, _times(case, 300, 30), kinds, 3))
+    return case.with_subject(replace(case.subject, ops=_draw_ops(draw, _times(case, 300, 30), kinds, 3)))
 
 
-def editing(seed: int) -> Case:
+def editing(seed: int) -> Case[JobsOnCore]:
     """Return a case like `crowded`, whose jobs have no options and get their arguments edited."""
     case = crowded(seed)
     draw = Stream(seed, "editing")
-    edits = _draw_ops(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), _clients_of(case))
+    edits = _draw_ops(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), case.subject.clients)
     return with_ops(case, edits)
 
 
-def contending(seed: int) -> Case:
+def contending(seed: int) -> Case[JobsOnCore]:
     """Return a case in which all clients request the same two locks and are cut off meanwhile. Some
     hold a lock, or wait for it, for longer than a session lasts."""
     draw = Stream(seed, "contending")
@@ -572,10 +603,14 @@ def contending(seed: int) -> Case:
         op_from_number(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
         for at_ns in _times(case, 200, 30)
     ]
-    return case.changed(ops=tuple(replace(op, hold_ms=draw.log_uniform(10, 4_000)) for op in ops))
+    return case.with_subject(
+        replace(
+            case.subject, ops=tuple(replace(op.of(LockOp), hold_ms=draw.log_uniform(10, 4_000)) for op in ops)
+        )
+    )
 
 
-def lagging(seed: int) -> Case:
+def lagging(seed: int) -> Case[JobsOnCore]:
     """Return a case in which members with slow disks are cut off and catch up by snapshots."""
     draw = Stream(seed, "lagging")
     case = cut_off(seed)
@@ -585,29 +620,30 @@ def lagging(seed: int) -> Case:
     ]
     machine = MachineKnobs(snapshot_every=8)
     disk = DiskKnobs(median_ns=8 * MS)
-    return case.changed(plan=tuple(plan), machine=machine, disk=disk)
+    return replace(case, subject=replace(case.subject, machine=machine), plan=tuple(plan), disk=disk)
 
 
-def trimming(seed: int) -> Case:
+def trimming(seed: int) -> Case[JobsOnCore]:
     """Return a case like `lagging`, with almost no log in memory, and snapshots only for members
     that need one."""
-    return lagging(seed).changed(machine=MachineKnobs(keep_bytes=1))
+    case = lagging(seed)
+    return case.with_subject(replace(case.subject, machine=MachineKnobs(keep_bytes=1)))
 
 
-def visiting(seed: int) -> Case:
+def visiting(seed: int) -> Case[JobsOnCore]:
     """Return a case in which clients that take no jobs hold locks for longer than idle sessions
     stay open."""
     draw = Stream(seed, "visiting")
     case = expand_plain(seed, TRIO_JOBS)
     ops = [
-        replace(op, hold_ms=draw.between(500, 2_000))
+        replace(op.of(LockOp), hold_ms=draw.between(500, 2_000))
         for op in _draw_ops(draw, _times(case, 100, 300), (OpKind.LOCK,), 4)
     ]
     jobs = JobsKnobs(clients=4, visitors=3)
     return _staged(case, ops=tuple(ops), clocks=(), network=NetworkKnobs(), disk=DiskKnobs(), jobs=jobs)
 
 
-def stalling(seed: int) -> Case:
+def stalling(seed: int) -> Case[JobsOnCore]:
     """Return a case in which followers' disks stall for so long that the followers need a snapshot.
     They then skip log entries that grant jobs to their workers. The workers also pull jobs."""
     draw = Stream(seed, "stalling")
@@ -616,15 +652,19 @@ def stalling(seed: int) -> Case:
         Fault(at_ns, FaultKind.DISK_STALL, draw.between(100, 300) * MS, Target.FOLLOWER)
         for at_ns in _times(case, 300, 400)
     ]
-    return case.changed(
+    return replace(
+        case,
+        subject=replace(
+            case.subject,
+            ops=_draw_ops(draw, _times(case, 100, 10), (OpKind.ENQUEUE, OpKind.PULL), 3),
+            machine=MachineKnobs(snapshot_every=8),
+            jobs=JobsKnobs(clients=3, colocated=3, slots=4, work_ms=100),
+        ),
         plan=tuple(plan),
-        ops=_draw_ops(draw, _times(case, 100, 10), (OpKind.ENQUEUE, OpKind.PULL), 3),
-        machine=MachineKnobs(snapshot_every=8),
-        jobs=JobsKnobs(clients=3, colocated=3, slots=4, work_ms=100),
     )
 
 
-def late_grants(seed: int) -> Case:
+def late_grants(seed: int) -> Case[JobsOnCore]:
     """Return a case in which a worker's grants are held up until another worker runs the jobs."""
     draw = Stream(seed, "late grants")
     case = expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(3_000, 3_500)))
@@ -635,7 +675,7 @@ def late_grants(seed: int) -> Case:
     return _healthy(case, plan=(stall,), ops=ops, jobs=jobs)
 
 
-def napping(seed: int) -> Case:
+def napping(seed: int) -> Case[JobsOnCore]:
     """Return a case in which workers freeze after a request, wake to the answer and are then cut
     off."""
     draw = Stream(seed, "napping")
@@ -644,7 +684,7 @@ def napping(seed: int) -> Case:
     ops = _enqueued(draw, _times(case, 200, 150))
     for at_ns in _times(case, 800, 2_400):
         worker = draw.between(2, 3)
-        ops.append(op_from_number(at_ns - 2 * MS, OpKind.ENQUEUE, worker + 1, draw.below(1 << 16)))
+        ops.append(enqueue_from_number(at_ns - 2 * MS, worker + 1, draw.below(1 << 16)))
         plan.append(Fault(at_ns, FaultKind.CLIENT_PAUSE, draw.between(250, 700) * MS, node=worker))
         plan += [Fault(at_ns + 60 * MS, FaultKind.LINE_STALL, 1_800 * MS, node=node) for node in (1, 2, 3)]
     return _healthy(
@@ -660,7 +700,7 @@ def napping(seed: int) -> Case:
 # ---------------------------------------------------------------------- changes of the members
 
 
-def retiring(seed: int) -> Case:
+def retiring(seed: int) -> Case[JobsOnCore]:
     """Return a case of three healthy members with a job store, until the leader is stopped."""
     return _healthy(
         expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(300, 600))),
@@ -668,17 +708,20 @@ def retiring(seed: int) -> Case:
     )
 
 
-def joining(seed: int) -> Case:
+def joining(seed: int) -> Case[JobsOnCore]:
     """Return a case in which an operator adds a fourth member."""
     case = retiring(seed)
     at_ns = Stream(seed, "joining").below(case.chaos_ns)
-    return with_ops(case.changed(spares=1, steady=False), [MemberOp(at_ns, OpKind.ADD_MEMBER, 4)])
+    return with_ops(
+        case.with_subject(replace(case.subject, spares=1, steady=False)),
+        [MemberOp(at_ns, OpKind.ADD_MEMBER, 4)],
+    )
 
 
 # ---------------------------------------------------------------------- disks
 
 
-def damaged(seed: int) -> Case:
+def damaged(seed: int) -> Case[BareRaft]:
     """Return a case in which members repeatedly crash or lose data. Elections are frequent, so a
     member that has forgotten a vote or an entry soon takes part in one."""
     case = expand_plain(seed, replace(DAMAGE, sizes=(3,)))
@@ -691,7 +734,7 @@ def damaged(seed: int) -> Case:
     return _changed(case, plan=tuple(plan), traps=(), raft={"election_ms": 24, "heartbeat_ms": 5})
 
 
-def dying(seed: int) -> Case:
+def dying(seed: int) -> Case[BareRaft]:
     """Return a case in which members with slow disks crash in turn and restart at once, while all
     propose."""
     case = expand_plain(seed, FILES_TRIO)
@@ -706,12 +749,13 @@ def dying(seed: int) -> Case:
     )
 
 
-def saving(seed: int) -> Case:
+def saving(seed: int) -> Case[BareRaft]:
     """Return a case like `dying`, with a snapshot every few entries."""
-    return dying(seed).changed(machine=MachineKnobs(snapshot_every=4))
+    case = dying(seed)
+    return case.with_subject(replace(case.subject, machine=MachineKnobs(snapshot_every=4)))
 
 
-def damaging(seed: int) -> Case:
+def damaging(seed: int) -> Case[BareRaft]:
     """Return a case in which each run damages a disk and crashes its member."""
     draw = Stream(seed, "damaging")
     case = expand_plain(seed, FILES_TRIO)
@@ -721,7 +765,7 @@ def damaging(seed: int) -> Case:
     return _staged(case, plan=(blow,))
 
 
-def wiped(seed: int) -> Case:
+def wiped(seed: int) -> Case[BareRaft]:
     """Return a case in which a disk is wiped, and its member crashes repeatedly while it
     rejoins."""
     draw = Stream(seed, "wiped")

@@ -8,6 +8,7 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.subjects import BareRaft, OnStack
 from quorker_sim.verification.mutants import (
     acknowledgements,
     application,
@@ -18,12 +19,12 @@ from quorker_sim.verification.mutants import (
     jobs,
     lessons,
     narrow_links,
+    on_stack,
     ordinary,
     promises,
     raft,
     real_clients,
     real_disks,
-    real_stack,
     upgrades,
     waits,
 )
@@ -46,7 +47,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "sessions": jobs.SESSIONS,
     "client": drivers.CLIENT,
     "replica": drivers.REPLICA,
-    "transport": (*drivers.TRANSPORT, *real_stack.REAL_STACK),
+    "transport": (*drivers.TRANSPORT, *on_stack.ON_STACK),
     "real clients": real_clients.REAL_CLIENTS,
     "waits": waits.WAITS,
     "narrow links": narrow_links.NARROW_LINKS,
@@ -96,12 +97,12 @@ def fast() -> list[Mutant]:
 
 def _cost(mutant: Mutant) -> int:
     """Estimate the cost of finding a bug. A run with a job store costs three times as much as one
-    without, and ten times more again if it exhausts its event budget. A run of the real stack is
+    without, and ten times more again if it exhausts its event budget. A run of the stack engine is
     never cheap."""
     case = _first_case(mutant.case)
-    if case.subject.has_production_code:
+    if isinstance(case.subject, OnStack):
         return mutant.budget * FAST_RUNS
-    with_jobs = case.subject.has_job_store
+    with_jobs = not isinstance(case.subject, BareRaft)
     spends_events = with_jobs and "event budget" in mutant.oracles
     return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)
 

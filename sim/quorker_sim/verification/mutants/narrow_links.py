@@ -4,7 +4,7 @@ from typing import Final
 
 from quorker_core.wire.grant_flow import NoticeReceiver, NoticeSender
 from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, bug, instead
-from quorker_sim.verification.mutants.real_stack import CLIENT
+from quorker_sim.verification.mutants.on_stack import CLIENT
 from quorker_sim.workloads.trials import narrow_links as trials
 
 ENDLESS: Final = ("a narrow link only delays [A4]", "leases last [T2]")
@@ -37,7 +37,7 @@ NARROW_LINKS: Final = (
         instead(CLIENT, "_on_transferring", always(None)),
         oracles=ENDLESS, budget=5, case=trials.upload_on_a_narrow_link, known="quorker 0.11.0"),
     bug("real-member-drops-a-slow-connection", "A member closes a connection that takes less than a whole chunk in ten seconds.",
-        around("quorker_sim.stack_engine.devices.Socket", "write", _write_whole_chunk),
+        around("quorker_sim.stack_engine.tcp.Socket", "write", _write_whole_chunk),
         oracles=ENDLESS, budget=5, case=trials.follower_on_a_narrow_link, known="quorker 0.11.0"),
 )
 # fmt: on

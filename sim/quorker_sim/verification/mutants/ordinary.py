@@ -101,7 +101,11 @@ def small_pieces(seed: int) -> Case:
 def spoiled_snapshot(seed: int) -> Case:
     case = expand(seed, FILES_TRIO)
     spoil = Fault(case.chaos_ns - MS, FaultKind.SPOIL_SNAPSHOT, MS, amount=seed)
-    return case.changed(plan=(spoil,), dead_in_calm=0, machine=MachineKnobs(snapshot_every=4))
+    return replace(
+        case,
+        subject=replace(case.subject, dead_in_calm=0, machine=MachineKnobs(snapshot_every=4)),
+        plan=(spoil,),
+    )
 
 
 def _announce_by_heartbeat(raft: Raft, peer: int) -> None:
@@ -355,11 +359,13 @@ FAIRNESS: Final = (
 
 
 def watched(seed: int) -> Case:
-    return expand_plain(seed, CHURN).changed(prompt=True)
+    case = expand_plain(seed, CHURN)
+    return case.with_subject(replace(case.subject, prompt=True))
 
 
 def watched_jobs(seed: int) -> Case:
-    return expand_plain(seed, JOBS).changed(prompt=True)
+    case = expand_plain(seed, JOBS)
+    return case.with_subject(replace(case.subject, prompt=True))
 
 
 DELAYS: Final = (

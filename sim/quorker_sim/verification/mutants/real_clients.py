@@ -19,7 +19,7 @@ from quorker_sim.verification.mutants.mutant import (
     instead,
     keeping,
 )
-from quorker_sim.verification.mutants.real_stack import (
+from quorker_sim.verification.mutants.on_stack import (
     CLIENT,
     LATE_HOLDER,
     LEFT_BEHIND,

@@ -8,7 +8,7 @@ from typing import Final
 from quorker_core.errors import StorageFailed
 from quorker_sim.cases.case import Case
 from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, bug, instead
-from quorker_sim.verification.mutants.real_stack import WRITER
+from quorker_sim.verification.mutants.on_stack import WRITER
 from quorker_sim.workloads.trials.disks import Trial, trial
 
 START: Final = "quorker_transport.member.start"

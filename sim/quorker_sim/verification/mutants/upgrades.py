@@ -16,8 +16,8 @@ from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.operations import EnqueueOp, Op, OpKind
-from quorker_sim.cluster.cases.subjects import JobsOnCore, OnCore
+from quorker_sim.cluster.cases.operations import EnqueueOp, MemberOp, Op, OpKind
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.cluster.generators.faults import with_crashes_at_first_start
 from quorker_sim.verification.mutants.mutant import (
@@ -43,7 +43,7 @@ def _upgraded(
     plan: Iterable[Fault] = (),
     changes: Iterable[Op] = (),
     steps_ms: tuple[int, ...] = (500, 800, 1_100),
-) -> Case:
+) -> Case[JobsOnCore]:
     """Return a case with slow commits, in which three members are upgraded in turn and a spare one
     is not."""
     steps = [Fault(at * MS, FaultKind.UPGRADE, 0, node=node) for node, at in enumerate(steps_ms, 1)]
@@ -66,7 +66,7 @@ def _upgraded(
     )
 
 
-def taken_back(seed: int) -> Case:
+def taken_back(seed: int) -> Case[JobsOnCore]:
     """Return a case in which the last member is down until its upgrade, and another is downgraded
     while the format level rises."""
     draw = Stream(seed, "taken back")
@@ -74,49 +74,56 @@ def taken_back(seed: int) -> Case:
     return _upgraded(seed, (LAST_IS_DOWN, back))
 
 
-def long_away(seed: int) -> Case:
+def long_away(seed: int) -> Case[JobsOnCore]:
     """Return a case in which the last member is down while the others could raise the format
     level."""
     away = Fault(400 * MS, FaultKind.CRASH, 1_600 * MS, node=3)
     return _upgraded(seed, [away], steps_ms=(600, 900, 1_900))
 
 
-def joining_old(seed: int) -> Case:
+def joining_old(seed: int) -> Case[JobsOnCore]:
     """Return a case in which the spare member becomes a learner just before the format level would
     rise. It then leaves and returns, repeatedly."""
     draw = Stream(seed, "joining old")
     kinds = (OpKind.ADD_LEARNER, OpKind.REMOVE)
     times = range(draw.between(1_300, 1_360), 1_800, draw.between(110, 140))
-    return _upgraded(seed, [LAST_IS_DOWN], [Op(at * MS, kinds[turn % 2], 4) for turn, at in enumerate(times)])
+    return _upgraded(
+        seed, [LAST_IS_DOWN], [MemberOp(at * MS, kinds[turn % 2], 4) for turn, at in enumerate(times)]
+    )
 
 
-def dying_members(seed: int) -> Case:
+def dying_members(seed: int) -> Case[JobsOnCore]:
     """Return a case at the newest format level, in which members 1 and 2 are down in turn for half
     a second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
-    jobs = replace(case.subject.jobs or JobsKnobs(), supports=NEWEST, slots=32)
-    return case.changed(
-        plan=tuple(deaths), jobs=jobs, disk=DiskKnobs(median_ns=2 * MS), network=NetworkKnobs(median_ns=MS)
+    jobs = replace(case.subject.jobs, supports=NEWEST, slots=32)
+    return replace(
+        case,
+        subject=replace(case.subject, jobs=jobs),
+        plan=tuple(deaths),
+        disk=DiskKnobs(median_ns=2 * MS),
+        network=NetworkKnobs(median_ns=MS),
     )
 
 
-def first_start(seed: int) -> Case:
+def first_start(seed: int) -> Case[JobsOnCore]:
     """Return a case in which members of a new cluster crash during its first start."""
-    return with_crashes_at_first_start(dying_members(seed).of(OnCore).changed(plan=(), spares=0))
+    case = dying_members(seed)
+    return with_crashes_at_first_start(replace(case, subject=replace(case.subject, spares=0), plan=()))
 
 
-def first_start_with_two_levels(seed: int) -> Case:
+def first_start_with_two_levels(seed: int) -> Case[JobsOnCore]:
     """Return a case like `first_start` in which members also serve the previous level."""
     return with_jobs(first_start(seed), serves_from=NEWEST - 1)
 
 
-def old_log(seed: int) -> Case:
+def old_log(seed: int) -> Case[JobsOnCore]:
     """Return a case in which members that serve only the newest level take over an old log."""
     return with_jobs(_upgraded(seed), serves_from=NEWEST)
 
 
-def dying_again(seed: int) -> Case:
+def dying_again(seed: int) -> Case[JobsOnCore]:
     """Return a case in which members 1 and 2 come back in turn, and die at their first commands.
     These subscribe a new session after a crash, and resume a suspended one after a partition."""
     kind, back_ms = (FaultKind.CRASH, (80, 160)) if seed % 2 else (FaultKind.ISOLATE, (60, 120))
@@ -125,7 +132,7 @@ def dying_again(seed: int) -> Case:
     for node, at_ms in ((1, 500), (2, 1_200)):
         plan.append(Fault(at_ms * MS, kind, 60 * MS, node=node))
         plan.append(Fault((at_ms + draw.between(*back_ms)) * MS, FaultKind.CRASH, 400 * MS, node=node))
-    return dying_members(seed).changed(plan=tuple(plan), disk=DiskKnobs(median_ns=10 * MS))
+    return replace(dying_members(seed), plan=tuple(plan), disk=DiskKnobs(median_ns=10 * MS))
 
 
 # ---------------------------------------------------------------------- bugs

@@ -17,7 +17,7 @@ from quorker.jobs import AnyHandle
 from quorker.values.payload import decode_result
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_core.replay import RECEIVE_AGAIN, has_name
-from quorker_sim.cluster.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.lease_situations import Disruption
 from quorker_sim.cluster.cases.operations import QUEUES
 from quorker_sim.stack_engine.threads import run_in_thread
 from quorker_sim.workloads.an_app import audit
@@ -440,14 +440,14 @@ class Actions:
     async def restart_worker(self) -> None:
         """Shut the worker down or cancel it, while its process and its session live on."""
         self._program.tell("restarts its worker")
-        self._program.process.on_disruption(Trouble.SHUT_DOWN)
+        self._program.process.on_disruption(Disruption.SHUT_DOWN)
         self._draw.choice(self._program.worker_scopes).cancel()
 
     async def stop_worker(self) -> None:
         """End the worker like `restart_worker`, but start the next one only when all faults end."""
         program = self._program
         program.tell("stops its worker")
-        program.process.on_disruption(Trouble.NO_WORKER)
+        program.process.on_disruption(Disruption.NO_WORKER)
         program.next_worker_at = program.process.world.case.chaos_ns / SECOND
         program.worker_scopes[min(1, self._draw.below(4))].cancel()
 

@@ -114,13 +114,11 @@ class ApiUser:
     async def _perform(self, use: Use, *, is_sync: bool) -> None:
         self._program.tell(f"calls {use} in a thread" if is_sync else f"calls {use}")
         use.began_wt = wall_ms()
-        token = this_use.set(use)
         try:
-            use.outcome = await self._all_pages(use, partial(self._call, use, is_sync=is_sync))
+            with this_use.set(use):
+                use.outcome = await self._all_pages(use, partial(self._call, use, is_sync=is_sync))
         except QuorkerError as error:
             use.outcome = error
-        finally:
-            this_use.reset(token)
         use.ended_wt = wall_ms()
         self._program.tell(f"is told {use.outcome!r:.200}")
 

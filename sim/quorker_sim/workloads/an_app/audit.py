@@ -17,7 +17,7 @@ from quorker.jobs import AnyHandle
 from quorker.values import folders
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
-from quorker_sim.cluster.cases.operations import QUEUES
+from quorker_sim.cluster.cases.operations import QUEUES, UseOp
 from quorker_sim.stack_engine.violation_words import mismatch
 from quorker_sim.workloads.an_app.bodies import STAGE
 from quorker_sim.workloads.an_app.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS, TaskCall
@@ -171,7 +171,7 @@ async def _check_details(program: Program, job: Job) -> None:
 async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     """Check that the lines and the progress of a job's last attempt have reached the store."""
     if not program.ledger.intents.is_quiet or any(
-        op.action == "retain" for op in program.ledger.world.subject.ops
+        op.action == "retain" for op in program.ledger.world.subject.ops_of(UseOp)
     ):
         return  # A full store refuses them.
     job = program.app.job(stored.id)

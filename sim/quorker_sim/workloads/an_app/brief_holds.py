@@ -1,4 +1,4 @@
-"""Takes a lock or a job and gives it back, again and again, so that a trouble meets each step.
+"""Takes a lock or a job and gives it back, again and again, so that a disruption meets each step.
 
 Half of these callers cancel a call that takes too long. The others wait for the client's timeout.
 `stack_engine/oracles/leftovers.py` judges what they leave in the store.

@@ -11,8 +11,9 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
-from quorker_sim.cluster.cases.operations import ACTIONS, Op, OpKind, PlainOp, UseOp
+from quorker_sim.cluster.cases.operations import ACTIONS, AppOp, OpKind, PlainOp, UseOp
 from quorker_sim.cluster.cases.subjects import BareRaft, BuiltInApp
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.cluster.generators.on_stack import (
     APP_FAULTS,
     READY_NS,
@@ -80,7 +81,7 @@ def drawn(draft: Case[BareRaft], actions: Sequence[str], faults_max: int, ops_ma
     `draft`. Each seed leaves some of the `actions` out, and at least one seed in four has no
     faults, which allows stricter checks."""
     draw = Stream(draft.seed, "application")
-    case = drawn_for_commands(draft, 2, 0).turned_into(BuiltInApp)
+    case = turned_into(drawn_for_commands(draft, 2, 0), BuiltInApp)
     is_quiet = not draw.below(2 if actions == API else 4)
     changes_members = not draw.below(3)
     jobs = JobsKnobs(
@@ -95,7 +96,7 @@ def drawn(draft: Case[BareRaft], actions: Sequence[str], faults_max: int, ops_ma
     machine = replace(
         case.subject.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000))
     )
-    case = case.changed(jobs=jobs, machine=machine, events_max=EVENTS_MAX)
+    case = replace(case, subject=replace(case.subject, jobs=jobs, machine=machine), events_max=EVENTS_MAX)
     ops = [*_uses(draw, case, actions, ops_max)]
     if actions in (API, HISTORY) and not Stream(case.seed, "fill").below(FILL_EVERY):
         return _filled(draw, case, ops[:4])
@@ -115,18 +116,18 @@ def drawn(draft: Case[BareRaft], actions: Sequence[str], faults_max: int, ops_ma
         ]
     if case.subject.voters >= 3 and not changes_members and draw.below(2):
         plan.append(draw_fault(draw, case, (F.WIPE,)))
-    case = case.changed(plan=by_time(plan), ops=by_time(ops))
+    case = replace(case, subject=replace(case.subject, ops=by_time(ops)), plan=by_time(plan))
     return without_idle_faults(with_changes_of_members(draw, case) if changes_members else case)
 
 
 def with_two_actions(draw: Stream, case: Case[BuiltInApp]) -> Case[BuiltInApp]:
     """Return the case, in which the App performs only two of its kinds of actions."""
-    kinds = [op.action for op in draw.sample([op for op in case.subject.ops if op.kind is K.USE], 2)]
-    ops = (replace(op, action=draw.choice(kinds)) if op.kind is K.USE else op for op in case.subject.ops)
-    return case.changed(ops=tuple(ops))
+    kinds = [op.action for op in draw.sample(case.subject.ops_of(UseOp), 2)]
+    ops = (replace(op, action=draw.choice(kinds)) if isinstance(op, UseOp) else op for op in case.subject.ops)
+    return case.with_subject(replace(case.subject, ops=tuple(ops)))
 
 
-def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltInApp]:
+def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[AppOp]) -> Case[BuiltInApp]:
     """Return a case with the default sizes, in which more jobs are enqueued and deleted than any
     chunk holds. Then a backup is taken, and a member may lose its disk and copy everything."""
     late_ns = 3 * case.chaos_ns // 4
@@ -136,7 +137,7 @@ def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltIn
     ]
     jobs = JobsKnobs(clients=2, colocated=draw.below(2))
     machine = MachineKnobs(snapshot_every=0, keep_entries=0)
-    case = _without_faults(case.changed(jobs=jobs, machine=machine), ops)
+    case = _without_faults(case.with_subject(replace(case.subject, jobs=jobs, machine=machine)), ops)
     plan = [Fault(late_ns, F.SNAPSHOT, MS, node=node) for node in case.nodes]
     plan.append(Fault(late_ns + 200 * MS, F.WIPE if case.subject.voters >= 3 else F.CRASH, 100 * MS, node=1))
     return replace(case, plan=by_time(plan)) if draw.below(3) else case
@@ -163,24 +164,28 @@ def with_failed_jobs(seed: int) -> Case[BuiltInApp]:
     if voters > 1 and not draw.below(3):
         kind = draw.choice((F.CRASH, F.ISOLATE))
         plan.append(Fault(draw.between(1_700, 3_000) * MS, kind, 2_000 * MS, Target.FOLLOWER))
-    return case.changed(plan=by_time(plan), disk=replace(case.disk, files=True))
+    return replace(case, plan=by_time(plan), disk=replace(case.disk, files=True))
 
 
-def _without_faults(case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltInApp]:
+def _without_faults(case: Case[BuiltInApp], ops: list[AppOp]) -> Case[BuiltInApp]:
     """Return the case without faults and with fast networks and disks, so that delays can be
     checked. Each disturbing action is replaced by a burst of jobs, because prefetching is
     checked only in runs without faults."""
-    ops = [replace(op, action="burst") if op.action in DISTURBING else op for op in ops]
-    return case.changed(
+    ops = [
+        replace(op, action="burst") if isinstance(op, UseOp) and op.action in DISTURBING else op for op in ops
+    ]
+    return replace(
+        case,
+        subject=replace(
+            case.subject, ops=by_time(ops), machine=replace(case.subject.machine, snapshot_failure_ppm=0)
+        ),
         plan=(),
-        ops=by_time(ops),
-        machine=replace(case.subject.machine, snapshot_failure_ppm=0),
         network=replace(case.network, latency="normal", median_ns=min(case.network.median_ns, MS)),
         disk=replace(case.disk, latency="normal", median_ns=min(case.disk.median_ns, MS)),
     )
 
 
-def _uses(draw: Stream, case: Case[BuiltInApp], actions: Sequence[str], count: int) -> Iterator[Op]:
+def _uses(draw: Stream, case: Case[BuiltInApp], actions: Sequence[str], count: int) -> Iterator[AppOp]:
     left_out = draw.sample(ACTIONS[2 : ACTIONS.index("api")], draw.below(8))
     # Half of the seeds never damage the history. After damage the oracles accept gaps in the
     # history, so they would miss gaps that a bug causes.

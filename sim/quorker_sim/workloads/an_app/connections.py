@@ -11,10 +11,10 @@ from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
 from quorker_core.wire.handshake import PROTO_MAX, Hello, PeerIdentity, Reason, cluster_id_of
 from quorker_core.wire.requests import DiallerRole
-from quorker_sim.stack_engine.devices import SECRET
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.stack_engine.stack import address_of
 from quorker_sim.stack_engine.violation_words import mismatch
-from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.stack_engine.world import SECRET
 from quorker_sim.workloads.an_app.program import Program
 from quorker_sim.workloads.an_app.timeline import AS_SENT, RIGHT, require
 from quorker_sim.world.randomness import Stream

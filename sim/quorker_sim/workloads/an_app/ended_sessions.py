@@ -11,8 +11,8 @@ import trio
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import KeepAlive
-from quorker_sim.stack_engine.devices import SECRET
 from quorker_sim.stack_engine.stack import address_of
+from quorker_sim.stack_engine.world import SECRET
 from quorker_sim.workloads.an_app.locks import NOTICE_SECONDS
 from quorker_sim.workloads.an_app.program import Planned, Program
 from quorker_sim.workloads.an_app.storage_api import offer_job

@@ -16,8 +16,9 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
-from quorker_sim.cluster.cases.operations import OpKind
-from quorker_sim.stack_engine.devices import Process, StackWorld
+from quorker_sim.cluster.cases.operations import OpKind, UseOp
+from quorker_sim.stack_engine.process import Process
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.workloads.an_app.calls import Features
 from quorker_sim.workloads.an_app.timeline import (
     AS_DECLARED,
@@ -57,13 +58,13 @@ class Ledger:
         case = world.case
         self.world = world
         self.features = Features(case.seed)
-        self.has_default_sizes = any(op.action == "fill" for op in case.subject.ops)
+        self.has_default_sizes = any(op.action == "fill" for op in case.subject.ops_of(UseOp))
         self.intents = Intents(
             is_quiet=not case.plan
             and not case.subject.spares
             and not case.subject.machine.snapshot_failure_ppm
         )
-        self.intents.is_quiet &= all(op.action not in DISTURBING for op in case.subject.ops)
+        self.intents.is_quiet &= all(op.action not in DISTURBING for op in case.subject.ops_of(UseOp))
         self.intents.is_fast = all(
             each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
         )
@@ -84,7 +85,7 @@ class Ledger:
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
         # True if all members may lack the same records of the history.
         self.may_have_gaps = bool(case.subject.spares and case.plan)
-        self.has_small_disks = any(op.action == "fail-jobs" for op in case.subject.ops)
+        self.has_small_disks = any(op.action == "fail-jobs" for op in case.subject.ops_of(UseOp))
         self._is_limited = False  # A size limit may remove jobs from the history.
         self._prefetches = Prefetches(
             {f"{host}{op.node}" for op in case.subject.ops if op.kind is OpKind.CLOSE for host in "cn"}

@@ -12,8 +12,8 @@ from quorker import App, Call, NotApplied, Rejected, current_job
 from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.oracles.leases import Holder
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.violation_words import mismatch
 from quorker_sim.stories.events import NO_TRAIT, Note, Trait
 from quorker_sim.stories.foreign_text import recognized

@@ -20,7 +20,7 @@ from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cluster.cases.operations import QUEUES
 from quorker_sim.stack_engine.app_support import Members
-from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.workloads.an_app.bodies import NOT_FOR_CHILDREN, workflow
 from quorker_sim.workloads.an_app.calls import (
     DURABLE_TASKS,

@@ -1,4 +1,4 @@
-"""Implements `RealWorkload` with an App in each client process."""
+"""Implements `StackWorkload` with an App in each client process."""
 
 import math
 from collections.abc import Callable, Generator, Iterable, Sequence
@@ -29,18 +29,18 @@ from quorker_core.member.log_time import level_in
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import FaultKind
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, UseOp
 from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.stack_engine.app_support import replacements
 from quorker_sim.stack_engine.cancellation import cancellable
-from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.oracles.leases import Holder
+from quorker_sim.stack_engine.process import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.stale_backups import check_copied_files
 from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.violation_words import Phrase, gaps_words
 from quorker_sim.stack_engine.worker import RESTART_SECONDS
-from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
+from quorker_sim.stack_engine.workload import BackupContents, StackWorkload, TakenBackup
 from quorker_sim.workloads.an_app import audit, failed_jobs, histories
 from quorker_sim.workloads.an_app.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.workloads.an_app.bodies import APPROVAL
@@ -117,7 +117,7 @@ class _Served:
         self.open_calls -= 1
 
 
-class AppWorkload(RealWorkload):
+class AppWorkload(StackWorkload):
     """Passes the actions of a test case to the client programs and the simulated operator, and
     checks the outcome."""
 
@@ -160,7 +160,15 @@ class AppWorkload(RealWorkload):
         return f"call{self._count}"
 
     def perform(self, op: Op) -> None:
-        self._world.note(f"action {op.action if op.kind is OpKind.USE else op.kind}")
+        if isinstance(op, UseOp):
+            self._use(op)
+            return
+        self._world.note(f"action {op.kind}")
+        if client := self._clients.get(op.node):
+            client.program.process.stop(RESTART_SECONDS)
+
+    def _use(self, op: UseOp) -> None:
+        self._world.note(f"action {op.action}")
         if op.action == "recall" and op.draw % 2 and len(self._stack.members) > 1:
             self._act(op.node, "race-recalls", op.draw)
         elif op.action in ("recall", "back-up"):  # Jobs should also return to memory during a backup.
@@ -168,10 +176,7 @@ class AppWorkload(RealWorkload):
                 self._act(number, "recall", op.draw)
             if not op.draw % 5:
                 self._act(op.node, "recall-many", op.draw)
-        if op.kind is OpKind.CLOSE:
-            if client := self._clients.get(op.node):
-                client.program.process.stop(RESTART_SECONDS)
-        elif not self._is_done_by_operator(op) and op.action != "recall":
+        if not self._is_done_by_operator(op) and op.action != "recall":
             self._act(op.node, op.action, op.draw)
 
     def _act(self, number: int, action: str, choice: int) -> None:
@@ -192,7 +197,7 @@ class AppWorkload(RealWorkload):
         }
         client.start(others.get(action) or Actions(program, name, draw).by_name()[action])
 
-    def _is_done_by_operator(self, op: Op) -> bool:
+    def _is_done_by_operator(self, op: UseOp) -> bool:
         """Start the action and return True if the operator performs it. Return False if a client
         must perform it."""
         operator = self._operator
@@ -507,7 +512,7 @@ class AppWorkload(RealWorkload):
     async def _audit_failed_jobs(self) -> None:
         """Check the failed jobs at each member, unless the run has also changed the limits."""
         case = self._world.case
-        if any(op.action != "fail-jobs" for op in case.subject.ops):
+        if any(not isinstance(op, UseOp) or op.action != "fail-jobs" for op in case.subject.ops):
             return
         may_lose = any(fault.kind is not FaultKind.FILE_FULL for fault in case.plan)
         for name in self._stack.members:

@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterable
 from functools import partial
 
 from quorker_core.raft.effects import Apply, Dropped, ReadFailed, ReadReady
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import Op, OpKind, ProposeOp
 from quorker_sim.stories.calls import FAILED, OK, CallRecord
 from quorker_sim.stories.story import Story
 from quorker_sim.workloads.bare_raft.node import Answer, SimNode
@@ -27,7 +27,7 @@ class RaftCalls:
     def begin(self, op: Op, node: SimNode | None, context: int, last_entry: bytes) -> None:
         """Record an operation that `node` is about to get."""
         is_read = op.kind is OpKind.READ
-        request = "read index" if is_read else counted(op.count, "entry", "entries")
+        request = counted(op.count, "entry", "entries") if isinstance(op, ProposeOp) else "read index"
         call = self._story.call(f"n{node.id if node else 0}", op.kind, request)
         if node is None:
             call.end(call.called_ns, FAILED, "no leader")

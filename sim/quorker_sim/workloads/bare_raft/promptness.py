@@ -20,7 +20,7 @@ A member does what it is asked to do, or gives a true reason why it cannot.
 """
 
 from collections.abc import Container, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ConfigChange, Transition, decode_change
@@ -30,11 +30,9 @@ from quorker_core.raft.effects import Accepted, Dropped, DropReason, Effect, Sen
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message, NodeId
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
-from quorker_sim.oracles.raft_checks import has_quorum
 from quorker_sim.cluster.stories.words import format_change, format_configuration, format_record
+from quorker_sim.oracles.raft_checks import has_quorum
 from quorker_sim.world.violation import Violation
-
-M = TypeVar("M")
 
 
 class Watched(Raft):
@@ -43,7 +41,7 @@ class Watched(Raft):
     def __str__(self) -> str:
         return f"n{self.node_id}, in term {self.term},"
 
-    def said(self, kind: type[M], to: NodeId) -> list[M]:
+    def said[M](self, kind: type[M], to: NodeId) -> list[M]:
         """Return the messages of one kind for a peer since the last drain."""
         sends = [each for each in (*self.effects, *self.lane.held) if type(each) is Send and each.to == to]
         return [each.message for each in sends if isinstance(each.message, kind)]

@@ -12,10 +12,10 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import by_time
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import DrawnOp, Op, OpKind, ProposeOp, SwapOp
 from quorker_sim.cluster.stories.words import format_change
 from quorker_sim.core_engine.members.driver import leader_of
-from quorker_sim.core_engine.members.membership import CHANGES, drawn_change
+from quorker_sim.core_engine.members.membership import change_of, drawn_change
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
@@ -79,21 +79,22 @@ class RaftWorkload:
     def _perform(self, op: Op) -> None:
         node = self._nodes[op.node] if op.node else leader_of(self._nodes)
         if self._calls is not None and op.kind in (OpKind.PROPOSE, OpKind.READ):
-            self._calls.begin(op, node, self._contexts + 1, _name_of(self._payloads + op.count))
+            count = op.count if isinstance(op, ProposeOp) else 1
+            self._calls.begin(op, node, self._contexts + 1, _name_of(self._payloads + count))
         if node is None:
             return
-        if op.kind is OpKind.PROPOSE:
+        if isinstance(op, ProposeOp):
             self.propose(node, op.count)
         elif op.kind is OpKind.READ:
             self.read(node)
-        elif op.kind is OpKind.RECONFIGURE:
+        elif isinstance(op, DrawnOp):
             self._change(op, node, drawn_change(Stream(op.draw, "change"), self._world.case.nodes))
         elif (leader := leader_of(self._nodes)) is not None:  # `op.node` is the subject of the change
-            self._change(op, leader, CHANGES[op.kind](op))
+            self._change(op, leader, change_of(op))
 
     def _change(self, op: Op, node: SimNode, change: ConfigChange) -> None:
         self._contexts += 1
-        self._note(op.kind, op.node, op.replaces)
+        self._note(op.kind, op.node, op.replaces if isinstance(op, SwapOp) else 1)
         self._narrate(
             node.id,
             fill("is asked to {}", format_change(change)),

@@ -5,7 +5,6 @@ expires. So these clients look at the oracles' store and at the uncommitted log 
 real client can see. They send only commands that a real client could have sent by chance.
 """
 
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -13,7 +12,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.client_requests.store import K, Ways
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import BulkOp, DrawnOp
 from quorker_sim.cluster.stories.facts import name_in
 from quorker_sim.oracles.queries import SURVEY
 from quorker_sim.workloads.drawn_requests import DrawnRequests
@@ -33,14 +32,14 @@ class AimedRequests(DrawnRequests):
     def ways(self) -> Ways:
         return {**super().ways(), K.BULK: self.bulk, K.SURVEY: self.survey, K.AIM: self.aim}
 
-    def bulk(self, op: Op) -> None:
+    def bulk(self, op: BulkOp) -> None:
         """Enqueue plain jobs of one queue in one command, as real clients do under load."""
-        self.enqueue(*[self.client.new_job(replace(op, kind=OpKind.SEND)) for _ in range(op.count)])
+        self.enqueue(*[self.client.new_job(op) for _ in range(op.count)])
 
-    def survey(self, op: Op) -> None:
+    def survey(self, op: DrawnOp) -> None:
         self.client.store_requests.query(SURVEY, str(op.draw), linearizable=bool(op.draw & 1))
 
-    def aim(self, op: Op) -> None:
+    def aim(self, op: DrawnOp) -> None:
         """Wait briefly for a job that has just ended, is nearly due, or is named in an uncommitted
         entry. Then send random commands about that job."""
         draw = self.draw(op, "aim")

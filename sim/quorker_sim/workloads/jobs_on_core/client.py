@@ -24,7 +24,16 @@ from quorker_sim.client_requests.scripts import disturbs_fetches
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, StoreRequests
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
-from quorker_sim.cluster.cases.operations import QUEUES, EnqueueOp, Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    QUEUES,
+    DrawnOp,
+    EnqueueOp,
+    FetchOp,
+    LockOp,
+    Op,
+    OpKind,
+    PlainOp,
+)
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.cluster.stories.holders import lock_on
@@ -76,15 +85,15 @@ class SimClient(SessionClient, EnqueuingClient):
     ) -> None:
         super().__init__(number, clock, dialer, home)
         world = dialer.world
+        case = world.case.of(JobsOnCore)
         self.oracles = jobs
         self.recorder = CallRecorder(world.trace.story, number)
         self.worker: RunningJobs
         self.known_jobs: list[str] = []
         self.fetches: list[ScriptedFetch] = []
-        self.is_disturbed = disturbs_fetches(world.case)
+        self.is_disturbed = disturbs_fetches(case)
         self.takes_jobs = False
         self.declares_tasks = False
-        case = world.case.of(JobsOnCore)
         self.store_requests = StoreRequests(self, case)
         self.drawn_requests = AimedRequests(self, case)  # a subclass of `DrawnRequests`
         self._requests = (
@@ -376,7 +385,8 @@ class SimClient(SessionClient, EnqueuingClient):
         if not self.alive or self.paused:
             self.recorder.skip(op.kind, f"the client was {'frozen' if self.alive else 'down'}")
             return
-        self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, op.draw)
+        draw = op.draw if isinstance(op, DrawnOp) else 1
+        self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, draw)
         if self._world.trace.story is not None:
             self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, asked_to(op))
         self.recorder.perform(op.kind, partial(self._ways[op.kind], op))
@@ -389,10 +399,10 @@ class SimClient(SessionClient, EnqueuingClient):
         self._send_pending()
         return order
 
-    def _fetch(self, op: Op) -> None:
+    def _fetch(self, op: FetchOp) -> None:
         ScriptedFetch(self, op, self._knobs, self._beliefs).start()
 
-    def _lock(self, op: Op) -> None:
+    def _lock(self, op: LockOp) -> None:
         resource = f"resource {op.resource}"
         if resource in self._wanted:
             self.recorder.skip(op.kind, NEEDLESS)
@@ -416,7 +426,7 @@ class SimClient(SessionClient, EnqueuingClient):
 
         self.submit(c.AcquireLock(resource, wait=op.wait), OUTCOME_MS, on_answer)
 
-    def _wait_for_lock(self, resource: str, op: Op) -> None:
+    def _wait_for_lock(self, resource: str, op: LockOp) -> None:
         """Take a lock in one call that ends with the grant, and hold it from then on."""
         record = self.recorder.begin("AcquireLock")
         until_ms = self.now_ms + op.wait_for_ms
@@ -463,7 +473,7 @@ class SimClient(SessionClient, EnqueuingClient):
         self.submit(c.ReleaseLock(resource, token), OUTCOME_MS)
         self._flush()
 
-    def _close(self, _: Op) -> None:
+    def _close(self, _: PlainOp) -> None:
         """Close the session. After a while the process ends, even without an answer."""
         if self.session.state is SessionState.OPEN:
             self._close_session()

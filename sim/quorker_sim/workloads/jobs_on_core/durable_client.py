@@ -1,6 +1,6 @@
 """Simulates a client whose worker sends drawn step records for durable jobs.
 
-The client runs no task code and replays nothing: only the real stack runs `quorker.durable`. This
+The client runs no task code and replays nothing: only the stack engine runs `quorker.durable`. This
 client lets durable jobs meet the other features of the store, in runs that are much cheaper. Like
 other drawn commands, its records depend on the oracles' store, and include some that the store must
 refuse.

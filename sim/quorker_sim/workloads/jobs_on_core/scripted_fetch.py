@@ -16,7 +16,7 @@ from quorker_core.session_terms import FETCH_RENEW_MS_MAX, LEASE_SHARE
 from quorker_sim.client_requests.scripts import OFFERED, POLL_MS, settlement
 from quorker_sim.client_requests.store import OUTCOME_MS
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op
+from quorker_sim.cluster.cases.operations import PATIENCE_MS, FetchOp
 from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.world.units import MS
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 class ScriptedFetch:
     """Performs one `fetch`, and is in `client.fetches` until it ends."""
 
-    def __init__(self, client: SimClient, op: Op, knobs: JobsKnobs, beliefs: Beliefs) -> None:
+    def __init__(self, client: SimClient, op: FetchOp, knobs: JobsKnobs, beliefs: Beliefs) -> None:
         self.has_deadline = False  # true while it works on a job that it renews
         self._client = client
         self._op = op
@@ -49,7 +49,7 @@ class ScriptedFetch:
     def _ask(self) -> None:
         client = self._client
         if not self._op.wait_for_ms or has_waiting(client.oracles.current_store(), (OFFERED,)):
-            client.submit(c.FetchNext((OFFERED,)), self._op.patience_ms, self._on_fetched)
+            client.submit(c.FetchNext((OFFERED,)), PATIENCE_MS, self._on_fetched)
         else:
             self._on_fetched(None, None)
 
@@ -111,7 +111,7 @@ class ScriptedFetch:
     def _settle(self, then: str) -> None:
         if command := settlement(then, self._job_id, self._token):
             self._client.submit(
-                command, self._op.patience_ms, lambda _value, _error: self._client.fetches.remove(self)
+                command, PATIENCE_MS, lambda _value, _error: self._client.fetches.remove(self)
             )
         else:
             self._client.fetches.remove(self)

@@ -31,8 +31,9 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind, Point
 from quorker_sim.cluster.cases.knobs import lowest_served
 from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cluster.cases.variants import changes_versions
 from quorker_sim.cluster.stories.words import Forwarded
-from quorker_sim.core_engine.members.driver import SimMember, Performers
+from quorker_sim.core_engine.members.driver import Performers, SimMember
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
@@ -52,7 +53,7 @@ REFUSED_NS: Final = 20 * MS  # the time to install a build that can open the dis
 
 def has_upgrades(case: Case[WithClients]) -> bool:
     """Return whether the members' format level can rise."""
-    return case.subject.jobs.supports > FIRST_LEVEL or case.changes_versions
+    return case.subject.jobs.supports > FIRST_LEVEL or changes_versions(case)
 
 
 def wait_before_raise_ms(case: Case) -> int:
@@ -61,7 +62,7 @@ def wait_before_raise_ms(case: Case) -> int:
     A new cluster must not wait at all, and a short wait would hide that it does. So it gets the
     wait of production, which outlasts the recovery phase.
     """
-    return RAISE_AFTER_MS if case.changes_versions else upgrade.RAISE_AFTER_MS
+    return RAISE_AFTER_MS if changes_versions(case) else upgrade.RAISE_AFTER_MS
 
 
 class Builds:
@@ -90,7 +91,7 @@ class UpgradableNode(ReplicaNode):
         super().__init__(world, node_id, clock, disk, jobs)
         self.supports: int = self.knobs.supports
         self.installed: int = self.supports
-        self.newest: int = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
+        self.newest: int = max(self.supports, self.knobs.upgrades_to if changes_versions(world.case) else 0)
         self.oldest = min(self.supports, self.newest - 1)
         self._parties = builds.parties
         self._levels = builds.levels
@@ -233,7 +234,7 @@ class UpgradableNode(ReplicaNode):
         if entry.kind is LEVEL:
             self._judge_raise(entry)
         elif batch_in(entry):
-            lowest = self._serves_from if self.world.case.changes_versions else self.supports
+            lowest = self._serves_from if changes_versions(self.world.case) else self.supports
             self._levels.on_commands(self.id, entry.index, self.replica.store.level, lowest)
 
     def _judge_raise(self, entry: Entry) -> None:
@@ -253,7 +254,7 @@ class UpgradableNode(ReplicaNode):
             self.world.note("old log raised at once")
         if self.replica.store.level == FIRST_LEVEL:
             self._levels.on_founding(founding_in(entry))
-            if not self.world.case.changes_versions and raft.log.term_at(FIRST_ENTRY) != raft.term:
+            if not changes_versions(self.world.case) and raft.log.term_at(FIRST_ENTRY) != raft.term:
                 self.world.note("level raised by a later leader")
 
     def work(self) -> bool:

@@ -7,7 +7,7 @@ A duty is work that is due, such as a seal. Only the time counts in which the me
 
 # pyright: reportPrivateUsage=false
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
@@ -24,7 +24,7 @@ from quorker_sim.oracles.raft_checks import has_a_say
 from quorker_sim.stack_engine.faults import is_receiving
 from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
-from quorker_sim.stack_engine.stack import AGREED
+from quorker_sim.stack_engine.stack import AGREED, Stack
 from quorker_sim.workloads.jobs_on_stack.small_limits import CLAIM_ENTRIES
 from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.world.units import MS
@@ -32,9 +32,6 @@ from quorker_sim.world.violation import About, Violation
 from quorker_transport.directory import snapshot_sender
 from quorker_transport.member.identity import announced
 from quorker_transport.member.node import Node
-
-if TYPE_CHECKING:
-    from quorker_sim.stack_engine.stack import Stack
 
 TENDED: Final = "members look after their disks"
 SEALED: Final = "writes are sealed in time"

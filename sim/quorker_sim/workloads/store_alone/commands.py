@@ -8,7 +8,7 @@ options. Special code is needed only where a handler would refuse nearly every r
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, get_args
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
@@ -40,8 +40,6 @@ from quorker_sim.workloads.store_alone.values import (
     StateValues,
 )
 from quorker_sim.world.randomness import Stream
-
-RecordT = TypeVar("RecordT")
 
 TRIES_MAX: Final = 8
 KINDS_OF_JOBS: Final = 3
@@ -159,7 +157,7 @@ class DrawnCommands(StateValues):
 
     # ------------------------------------------------------------------ any record
 
-    def record(self, record_type: type[RecordT]) -> RecordT:
+    def record[RecordT](self, record_type: type[RecordT]) -> RecordT:
         # A few records have options of a later format level, which the store must refuse.
         level = NEWEST if self.is_rare() and self.is_rare() else self.store.level
         options = [name for name in _options(record_type, level) if self._is_chosen(record_type, name)]

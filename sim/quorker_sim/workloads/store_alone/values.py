@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import fields
 from types import NoneType
-from typing import Final, Literal, TypeVar, get_args, get_origin
+from typing import Final, Literal, get_args, get_origin
 
 from quorker_core.jobs.capacity import CLUSTER_KEYS, LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
@@ -31,8 +31,6 @@ from quorker_sim.oracles.schedules import PERIODS_MS
 from quorker_sim.scenario_files.case_codec import TypeHint
 from quorker_sim.workloads.store_alone.declarations import alternatives
 from quorker_sim.world.randomness import Stream, key
-
-T = TypeVar("T")
 
 DURABLE: Final = "durable"  # the name of a task
 QUEUES: Final = (*case.QUEUES, "third")
@@ -190,7 +188,7 @@ class StateValues(ABC):
         """Return a new value, which is rarely large."""
         return (b"%d" % self.number()).ljust(self.draw.log_uniform(100, 60_000) if self.is_rare() else 0)
 
-    def pick(self, items: Sequence[T], otherwise: T) -> T:
+    def pick[T](self, items: Sequence[T], otherwise: T) -> T:
         return self.draw.choice(items) if items else otherwise
 
     def is_rare(self) -> bool:
@@ -236,7 +234,7 @@ class StateValues(ABC):
         return self._last_names[field][0]
 
     @abstractmethod
-    def record(self, record_type: type[T]) -> T:
+    def record[T](self, record_type: type[T]) -> T:
         """Return a command, or a record inside a command."""
 
     def _item_types(self, types: Sequence[TypeHint]) -> Sequence[TypeHint]:

@@ -4,7 +4,7 @@ A fault at a random time seldom meets a busy holder. So each trial arranges one 
 `lease_situations.py`, and draws only its details:
 
 1. Client 1 takes something, and works until it is stopped. Client 2 is its rival.
-2. The trouble begins. Meanwhile, the rival causes news that client 1 can miss, such as a grant.
+2. The disruption begins. Meanwhile, the rival causes news that client 1 can miss, such as a grant.
 3. In some trials, a second event falls inside the first one, or the rival has other leases.
 4. The run continues, so that a holder which should have stopped is seen.
 """
@@ -22,13 +22,14 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import (
     BRIEF_HOLDS_MS,
     CALL_SECONDS,
+    Disruption,
     Held,
-    Trouble,
     situation_of,
 )
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.operations import EnqueueOp, LeasedLockOp, LockOp, Op, OpKind, PlainOp, UseOp
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
-from quorker_sim.cluster.cases.variants import with_jobs, with_ops
+from quorker_sim.cluster.cases.variants import turned_into, with_jobs, with_ops
 from quorker_sim.cluster.generators.on_stack import draw_fault
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND
@@ -78,57 +79,61 @@ def trial(like: Case[JobsOnStack]) -> Case[JobsOnStack]:
 
 
 class _Trial:
-    """Builds one trial. Times are milliseconds from the start of the trouble, which lasts for
+    """Builds one trial. Times are milliseconds from the start of the disruption, which lasts for
     `_length`. Holders then work on for `_aftermath`, which is twice the lease that they may
     lose."""
 
     def __init__(self, like: Case[JobsOnStack]) -> None:
-        self._held, self._trouble = situation_of(like.seed)
+        self._held, self._disruption = situation_of(like.seed)
         self._draw = draw = Stream(like.seed, "trial")
         self._length = LEASE_MS
         self._may_add_event = True
         self._aftermath = 2 * LEASE_MS
         self._fetch_percents: tuple[int, ...] = FETCH_PERCENTS
-        self._has_app = draw.below(100) < APP_PERCENT[self._held] or self._trouble is Trouble.NO_WORKER
-        self._case = like.changed(
+        self._has_app = draw.below(100) < APP_PERCENT[self._held] or self._disruption is Disruption.NO_WORKER
+        self._case = replace(
+            like,
+            subject=replace(
+                like.subject,
+                ops=(),
+                restores=False,
+                machine=MachineKnobs(),
+                jobs=JobsKnobs(clients=2, colocated=0, work_ms=20, grace_ms=draw.choice((100, 3_000, 3_000))),
+            ),
             plan=(),
-            ops=(),
-            restores=False,
             network=replace(like.network, median_ns=MS),
             disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
-            machine=MachineKnobs(),
             clocks=3 * like.clocks,
-            jobs=JobsKnobs(clients=2, colocated=0, work_ms=20, grace_ms=draw.choice((100, 3_000, 3_000))),
         )
         self._set(audit=not draw.below(AUDIT_EVERY))
 
     def planned(self) -> Case[JobsOnStack]:
-        troubles = {
-            Trouble.CUT_OFF: self._cut_off, Trouble.CANCELLED: self._cancelled,
-            Trouble.NEW_LEADER: self._new_leader, Trouble.FROZEN: self._frozen,
-            Trouble.RECONNECTED: self._reconnected, Trouble.SHUT_DOWN: self._shut_down,
-            Trouble.SNAPSHOT: self._snapshot, Trouble.KILLED: self._killed,
-            Trouble.NO_LEADER: self._no_leader, Trouble.NO_WORKER: self._no_worker,
-            Trouble.LONG_OUTAGE: self._long_outage,
+        disruptions = {
+            Disruption.CUT_OFF: self._cut_off, Disruption.CANCELLED: self._cancelled,
+            Disruption.NEW_LEADER: self._new_leader, Disruption.FROZEN: self._frozen,
+            Disruption.RECONNECTED: self._reconnected, Disruption.SHUT_DOWN: self._shut_down,
+            Disruption.SNAPSHOT: self._snapshot, Disruption.KILLED: self._killed,
+            Disruption.NO_LEADER: self._no_leader, Disruption.NO_WORKER: self._no_worker,
+            Disruption.LONG_OUTAGE: self._long_outage,
         }  # fmt: skip
         holds = {
             Held.LOCK: self._lock, Held.RUNNING: self._running, Held.PREFETCHED: self._prefetched,
             Held.FETCH: self._fetch, Held.LENDING: self._lending, Held.ARRIVING: self._arriving,
             Held.RENEWED: self._renewed,
         }  # fmt: skip
-        troubles[self._trouble]()
+        disruptions[self._disruption]()
         holds[self._held]()
         if self._jobs.clients == CROWD:
             self._keep_all_busy()
-        elif self._has_app and self._trouble is not Trouble.NO_WORKER:
+        elif self._has_app and self._disruption is not Disruption.NO_WORKER:
             self._vary_company()
         if self._may_add_event and self._draw.below(2):
             self._second_event()
-        elif not self._has_app and self._trouble not in (Trouble.CANCELLED, Trouble.SHUT_DOWN):
+        elif not self._has_app and self._disruption not in (Disruption.CANCELLED, Disruption.SHUT_DOWN):
             self._cancel_last_calls()
-        if self._trouble is Trouble.CUT_OFF and self._held not in (Held.PREFETCHED, Held.ARRIVING):
+        if self._disruption is Disruption.CUT_OFF and self._held not in (Held.PREFETCHED, Held.ARRIVING):
             self._vary_distance()
-        case = self._case.turned_into(BuiltInApp if self._has_app else JobsOnStack)
+        case = turned_into(self._case, BuiltInApp if self._has_app else JobsOnStack)
         if self._draw.below(2):  # These clocks leave a holder the least time to stop.
             fast = ClockKnobs(FASTEST_PPM)
             slow = ClockKnobs(-FASTEST_PPM)
@@ -139,7 +144,9 @@ class _Trial:
         plan = by_time(replace(each, at_ns=start_ns + each.at_ns) for each in case.plan)
         ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.subject.ops)
         chaos_ns = start_ns + (self._length + self._aftermath) * MS
-        return without_idle_faults(case.changed(plan=plan, ops=ops, chaos_ns=chaos_ns))
+        return without_idle_faults(
+            replace(case, subject=replace(case.subject, ops=ops), plan=plan, chaos_ns=chaos_ns)
+        )
 
     def _ready_ns(self) -> int:
         """Return a time at which the cluster works, anywhere between two renewals of a lease."""
@@ -161,13 +168,15 @@ class _Trial:
                 self._use(-self._draw.between(30, 150), action, RIVAL)
 
     def _vary_distance(self) -> None:
-        """The network may be slow. The calls that come before the trouble then begin earlier."""
+        """The network may be slow. The calls that come before the disruption then begin earlier."""
         if self._draw.below(2):
             case = self._case
             lead_ns = 20 * DISTANT_MS * MS
             ops = (replace(op, at_ns=op.at_ns - lead_ns) if op.at_ns < 0 else op for op in case.subject.ops)
-            self._case = case.changed(
-                ops=tuple(ops), network=replace(case.network, median_ns=DISTANT_MS * MS)
+            self._case = replace(
+                case,
+                subject=replace(case.subject, ops=tuple(ops)),
+                network=replace(case.network, median_ns=DISTANT_MS * MS),
             )
 
     # ------------------------------------------------------------------ what happens
@@ -228,7 +237,7 @@ class _Trial:
             if self._draw.below(2):  # The member repeats the grants of the former worker.
                 self._fault(at + stall - 1, F.LINE_RESET, 1)
             return
-        self._op(0, K.CLOSE)
+        self._add(PlainOp(0, K.CLOSE, HOLDER))
         if not self._draw.below(3):
             self._may_add_event = False
         else:
@@ -374,7 +383,7 @@ class _Trial:
         elif self._has_app and draw.below(3):
             self._use(at, *draw.choice((("restart-worker", HOLDER), ("revoke", RIVAL))))
         else:
-            self._op(at, K.CLOSE)
+            self._add(PlainOp(at * MS, K.CLOSE, HOLDER))
 
     def _cancel_last_calls(self) -> None:
         """Cancel requests for locks at the end of the run. Without an App, a request runs in its
@@ -387,16 +396,16 @@ class _Trial:
     # ------------------------------------------------------------------ who holds or waits
 
     def _running(self) -> None:
-        """Both workers are busy, and have slots for the jobs that come during the trouble."""
+        """Both workers are busy, and have slots for the jobs that come during the disruption."""
         self._set(slots=4, endless_ppm=0 if self._has_app else 800_000)
         for at in (-100, -100, -100, self._in_flight(), 20, self._inside(), self._length + 200):
             if self._has_app:
                 self._use(at, "work", RIVAL)
             else:
-                self._op(at, K.ENQUEUE, RIVAL if at > 0 else HOLDER)
+                self._add(EnqueueOp(at * MS, RIVAL if at > 0 else HOLDER))
 
     def _arriving(self) -> None:
-        """Jobs come a millisecond apart, so the trouble meets each step of a grant. The
+        """Jobs come a millisecond apart, so the disruption meets each step of a grant. The
         rival takes none of them."""
         self._set(slots=8, endless_ppm=800_000)
         if not self._has_app:
@@ -407,18 +416,20 @@ class _Trial:
             if self._has_app:
                 self._use(at, "work", RIVAL)
             else:
-                self._op(at, K.ENQUEUE, RIVAL)
+                self._add(EnqueueOp(at * MS, RIVAL))
 
     def _prefetched(self) -> None:
         self._set(slots=1)
-        if self._trouble is Trouble.NO_LEADER:  # A client learns the level for prefetching when it connects.
+        if (
+            self._disruption is Disruption.NO_LEADER
+        ):  # A client learns the level for prefetching when it connects.
             for node in self._case.nodes:
                 self._fault(-500, F.LINE_RESET, 1, node=node)
         self._use(-self._draw.between(70, 130), "prefetch", RIVAL)
 
     def _lending(self) -> None:
-        """The trouble meets a job that waits, or whose wait has ended and needs its place."""
-        if self._trouble is Trouble.CANCELLED:  # Lenders must be among the revoked jobs.
+        """The disruption meets a job that waits, or whose wait has ended and needs its place."""
+        if self._disruption is Disruption.CANCELLED:  # Lenders must be among the revoked jobs.
             self._use(1, "revoke", RIVAL)
         if not self._draw.below(3):
             self._set(endless_ppm=MILLION)
@@ -430,13 +441,13 @@ class _Trial:
         self._use(at + 20, "lend", RIVAL)
 
     def _lock(self) -> None:
-        """Each client waits for a lock of the other. The rival's is released during the trouble."""
-        if self._trouble is Trouble.NO_WORKER:  # One session has only a lock, the other only a ticket.
+        """Each client waits for a lock of the other. The rival's is released during the disruption."""
+        if self._disruption is Disruption.NO_WORKER:  # One session has only a lock, the other only a ticket.
             self._set(endless_ppm=MILLION)
             self._use(-150, "session-lock")
             self._use(-80, "session-lock", RIVAL)
             return
-        is_brief = self._has_app and self._trouble is Trouble.CANCELLED
+        is_brief = self._has_app and self._disruption is Disruption.CANCELLED
         self._set(endless_ppm=0 if is_brief else 700_000)
         endless = self._length + self._aftermath
         self._take_lock(-150, HOLDER, 0, endless)
@@ -470,7 +481,7 @@ class _Trial:
             self._drawn_op(at, K.FETCH, HOLDER)
             self._drawn_op(2 * self._inside() % latest, K.FETCH, RIVAL)
         self._drawn_op(-50, K.OWNED_LOCK, HOLDER)
-        self._op(-50, K.LEASED_LOCK)
+        self._add(LeasedLockOp(-50 * MS, HOLDER))
 
     def _renewed(self) -> None:
         """Blocks of `renewing()` are in all their states."""
@@ -488,9 +499,13 @@ class _Trial:
         return self._case.subject.jobs
 
     def _in_flight(self) -> int:
-        """Return the time for a call whose answer meets the trouble. With an App, a fault waits for
+        """Return the time for a call whose answer meets the disruption. With an App, a fault waits for
         the command of an action that has its time."""
-        return 0 if self._has_app and self._trouble not in (Trouble.SHUT_DOWN, Trouble.NO_WORKER) else -1
+        return (
+            0
+            if self._has_app and self._disruption not in (Disruption.SHUT_DOWN, Disruption.NO_WORKER)
+            else -1
+        )
 
     def _inside(self) -> int:
         return self._draw.between(1, self._length)
@@ -499,20 +514,20 @@ class _Trial:
         self._case = with_jobs(self._case, **knobs)
 
     def _three_members(self, **knobs: Any) -> None:
-        self._case = with_jobs(self._case.changed(voters=3), **knobs)
+        self._case = with_jobs(self._case.with_subject(replace(self._case.subject, voters=3)), **knobs)
 
     def _fault(self, at: int, kind: FaultKind, length: int, **fields: Any) -> None:
         fault = Fault(at * MS, kind, length * MS, client=HOLDER if kind in OF_CLIENTS else 0, **fields)
         self._case = replace(self._case, plan=(*self._case.plan, fault))
 
-    def _op(self, at: int, kind: OpKind, client: int = HOLDER, **fields: Any) -> None:
-        self._case = with_ops(self._case, [Op(at * MS, kind, client, **fields)])
+    def _add(self, op: Op) -> None:
+        self._case = with_ops(self._case, [op])
 
     def _drawn_op(self, at: int, kind: OpKind, client: int) -> None:
-        self._op(at, kind, client, draw=self._draw.below(1 << 16))
+        self._add(op_from_number(at * MS, kind, client, self._draw.below(1 << 16)))
 
     def _use(self, at: int, action: str, client: int = HOLDER) -> None:
-        self._op(at, K.USE, client, action=action, draw=self._draw.below(DRAW_MAX))
+        self._add(UseOp(at * MS, client, action=action, draw=self._draw.below(DRAW_MAX)))
 
     def _stop_worker(self, at: int, client: int) -> None:
         self._set(idle_ms=IDLE_MS)
@@ -523,10 +538,10 @@ class _Trial:
         if self._has_app:
             self._use(at, "lock", client)
         else:
-            self._op(at, K.LOCK, client, resource=resource, wait=True, hold_ms=hold_ms)
+            self._add(LockOp(at * MS, client, resource=resource, wait=True, hold_ms=hold_ms))
 
     def _take_free_lock(self, at: int, hold_ms: int, client: int = HOLDER) -> None:
         if self._has_app:
             self._use(at, "free-lock", client)
         else:
-            self._op(at, K.LOCK, client, resource=10 + len(self._case.subject.ops), hold_ms=hold_ms)
+            self._add(LockOp(at * MS, client, resource=10 + len(self._case.subject.ops), hold_ms=hold_ms))

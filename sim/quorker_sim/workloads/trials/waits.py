@@ -22,7 +22,16 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import (
+    DrawnOp,
+    EnqueueOp,
+    FetchOp,
+    IncrementOp,
+    JobOp,
+    LockOp,
+    Op,
+    OpKind,
+)
 from quorker_sim.cluster.cases.promised_times import SETTLE_SECONDS, SILENT_SETTLE_SECONDS
 from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.cluster.generators.on_stack import CALM_NS
@@ -159,7 +168,9 @@ class _Plan:
         self, *, is_embedded: bool = False, timings: Sequence[str] = ("default", "default", "fast")
     ) -> Case:
         """Return the run. Its last jobs need every slot, so that each worker must take some."""
-        self._op(self._late - 10_000, K.INCREMENT, self._caller)  # The caller finds a member that works.
+        self._ops.append(
+            IncrementOp(_at(self._late - 10_000), self._caller)
+        )  # The caller finds a member that works.
         for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
             self.enqueue(self._late)
         draw = self._draw
@@ -222,7 +233,7 @@ class _Plan:
         """Workers wait for an answer until they dial again. Both connections get through."""
         self.add_fault(0, F.LINE_STALL, self._draw.between(3_500, 6_000))
         for worker in range(1, self._caller):
-            self._op(1, K.INCREMENT, worker, patience_ms=30_000)
+            self._ops.append(IncrementOp(_at(1), worker, patience_ms=30_000))
 
     def lose_messages(self) -> None:
         """What is sent to the first worker at `LOST_MS` never arrives."""
@@ -236,7 +247,7 @@ class _Plan:
 
     def add_commands_in_flight(self) -> None:
         for worker in range(1, self._caller):
-            self._op(self._draw.choice((-1, 1, 300)), K.INCREMENT, worker, patience_ms=30_000)
+            self._ops.append(IncrementOp(_at(self._draw.choice((-1, 1, 300))), worker, patience_ms=30_000))
 
     # ------------------------------------------------------------------ who waits
 
@@ -248,25 +259,28 @@ class _Plan:
         return draw.choice((during, during, after, after, self._late))
 
     def enqueue(self, at: int) -> None:
-        self._op(at, K.ENQUEUE, self._caller)
+        self._ops.append(EnqueueOp(_at(at), self._caller))
 
     def add_cancellations(self, times: Sequence[int]) -> None:
         for number, at in enumerate(times):
             self.enqueue(-2_000)
-            self._op(at, K.DELETE, self._caller, job=number)
+            self._ops.append(JobOp(_at(at), K.DELETE, self._caller, job=number))
 
     def add_locks(self) -> None:
         for resource, released in enumerate((self.moment(), self.moment(), self._late)):
             self.add_lock(resource, released)
 
     def add_lock(self, resource: int, released: int) -> None:
-        self._op(-1_000, K.LOCK, self._caller, resource=resource, hold_ms=1_000 + released)
-        self._op(-500, K.LOCK, 1, resource=resource, wait_for_ms=self._end, hold_ms=self._end - released)
+        self._ops.append(LockOp(_at(-1_000), self._caller, resource=resource, hold_ms=1_000 + released))
+        self._ops.append(
+            LockOp(_at(-500), 1, resource=resource, wait_for_ms=self._end, hold_ms=self._end - released)
+        )
 
     def add_fetches(self) -> None:
         for offered in (self.moment(), self._late):
-            self._op(-500, K.FETCH, 1, wait_for_ms=self._end, work_ms=1)
-            self._op(offered, K.OFFER, self._caller)
+            self._ops.append(FetchOp(_at(-500), 1, wait_for_ms=self._end, work_ms=1))
+            self._ops.append(DrawnOp(_at(offered), K.OFFER, self._caller))
 
-    def _op(self, at: int, kind: OpKind, client: int, **fields: Any) -> None:
-        self._ops.append(Op((START_MS + at) * MS, kind, client, **fields))
+
+def _at(ms: int) -> int:
+    return (START_MS + ms) * MS

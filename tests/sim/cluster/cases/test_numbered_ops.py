@@ -1,8 +1,7 @@
 """Operations have the options that their fields say, also in files of 0.1.0."""
 
-from __future__ import annotations
-
-from typing import Any
+from dataclasses import replace
+from typing import Any, get_type_hints
 
 import pytest
 
@@ -12,11 +11,12 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.client_requests.enqueues import POISON
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import RECORDS, EnqueueOp, Op, OpKind, TaskOp, new_op
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.files.codec import from_table, to_table
 from quorker_sim.core_engine.network.message_keys import FILTERED, NAMES, kind_of
 from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
@@ -35,7 +35,7 @@ def asked(kind: OpKind, monkeypatch: pytest.MonkeyPatch, **options: Any) -> tupl
         made.append((command, patience_ms))
 
     monkeypatch.setattr(client, "submit", submit)
-    client.perform(Op(0, kind, 2, **options))
+    client.perform(replace(new_op(0, kind, 2), **options))
     (found,) = made
     return found
 
@@ -67,6 +67,22 @@ def test_simulated_lock_pause_and_pull_operations_pass_their_options_to_their_co
     assert (type(paused), paused.queue, paused.paused) == (SetQueuePaused, "other", True)
     pulled, _ = asked(OpKind.PULL, monkeypatch, both_queues=True, count=4)
     assert pulled == FetchJobs(("default", "other"), 4)
+
+
+def test_each_request_of_a_client_takes_the_record_of_its_kind() -> None:
+    cluster = JobsCluster(Case(JobsOnCore(), 1), Trace())
+    cluster.begin()
+    for group in cluster.clients[2]._requests:
+        for kind, way in group.ways().items():
+            assert issubclass(RECORDS[kind], get_type_hints(way)["op"]), kind
+
+
+def test_only_a_deployment_has_the_records_with_its_options() -> None:
+    lines = "[[ops]]\nat='1ms'\nkind='enqueue'\n"
+    assert type(parse(f"[jobs]\n{lines}node=1").case.subject.ops[0]) is EnqueueOp
+    case = parse(f"[cluster]\n{lines}").case
+    assert type(case.subject.ops[0]) is TaskOp
+    assert case_of(token_of(case))[0] == case
 
 
 def asked_in(text: str) -> Op:

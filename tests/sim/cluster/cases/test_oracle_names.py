@@ -1,7 +1,5 @@
 """Every oracle is raised somewhere, has a test that it rejects a trace, and a planted bug."""
 
-from __future__ import annotations
-
 import ast
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Simulated runs use the newest level by default, and saved runs keep the level that they had."""
 
-from __future__ import annotations
-
 import base64
 import zlib
 

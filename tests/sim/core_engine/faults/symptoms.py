@@ -13,9 +13,9 @@ from functools import partial
 from itertools import permutations
 
 from quorker_sim import Host, Hosts
-from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.programs.processes.process import here
-from quorker_sim.stack_engine.devices import Harm
+from quorker_sim.stack_engine.computers import Harm
+from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 

@@ -1,9 +1,8 @@
 """Disks that lose synced data: members notice it, and runs stay clean."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack
+from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -86,7 +85,7 @@ def test_limit_on_wiped_disks_follows_the_number_of_voters_after_membership_chan
     gone = (MemberOp(100 * MS, OpKind.REMOVE, 3), MemberOp(160 * MS, OpKind.REMOVE, 4))
     case = Case(BareRaft(voters=4, spares=1), 1, plan=(wipe,))
     assert "fault wipe" in run_case(case).sometimes
-    assert "fault wipe" not in run_case(case.changed(ops=gone)).sometimes
+    assert "fault wipe" not in run_case(case.with_subject(replace(case.subject, ops=gone))).sometimes
 
 
 def test_roll_back_fault_after_the_chaos_phase_has_no_effect() -> None:

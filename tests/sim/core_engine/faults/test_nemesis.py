@@ -1,7 +1,5 @@
 """Faults of clocks and processes: their effect, their end, and that seeds draw them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
@@ -153,12 +151,16 @@ def test_clients_have_their_own_clocks() -> None:
 def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None:
     """Snapshots are taken every few entries. A received snapshot needs a member that lags."""
     case = expand(11, LONG_JOBS)
-    case = case.changed(
-        voters=3,
+    case = replace(
+        case,
+        subject=replace(
+            case.subject,
+            voters=3,
+            dead_in_calm=0,
+            machine=replace(case.subject.machine, snapshot_every=5, keep_entries=0),
+        ),
         plan=(),
-        dead_in_calm=0,
         traps=(Trap(point, 1, 20 * MS),),
-        machine=replace(case.subject.machine, snapshot_every=5, keep_entries=0),
     )
     assert sprung(case, point)
 
@@ -167,12 +169,16 @@ def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None
 def test_member_can_be_crashed_at_the_moment_it_receives_a_snapshot() -> None:
     cut = Fault(300 * MS, FaultKind.ISOLATE, 700 * MS, Target.FOLLOWER, 2)
     case = expand(11, LONG_JOBS)
-    case = case.changed(
-        voters=3,
+    case = replace(
+        case,
+        subject=replace(
+            case.subject,
+            voters=3,
+            dead_in_calm=0,
+            machine=replace(case.subject.machine, snapshot_every=3, keep_entries=0),
+        ),
         plan=(cut,),
-        dead_in_calm=0,
         traps=(Trap(Point.SNAPSHOT_RECEIVED, 1, 20 * MS),),
-        machine=replace(case.subject.machine, snapshot_every=3, keep_entries=0),
     )
     assert sprung(case, Point.SNAPSHOT_RECEIVED)
 

@@ -1,7 +1,5 @@
 """Network faults hit the right links for the right time."""
 
-from __future__ import annotations
-
 from itertools import combinations, pairwise
 
 import pytest

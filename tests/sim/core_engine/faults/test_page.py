@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
-from quorker_sim.cluster.cases.deployments.vocabulary import CHANGES, FAULTS
 from quorker_sim.cases.fault_table import KINDS, RULES, On
 from quorker_sim.cases.units import WHOLE
+from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.cases.deployments.vocabulary import CHANGES, FAULTS
 
 PAGE = Path(__file__).parents[4] / "docs/reference/faults.md"
 HEAD = "| Fault | Effect | Strikes | Lasts | `amount` | Works in |\n|---|---|---|---|---|---|\n"
-LETTERS = {On.FAST: "S", On.MACHINE: "M", On.APP: "A", On.HOSTS: "H", On.PROGRAMS: "P", On.PROCESSES: "R"}
+LETTERS = {On.CORE: "S", On.MACHINE: "M", On.APP: "A", On.HOSTS: "H", On.PROGRAMS: "P", On.PROCESSES: "R"}
 
 
 def row_of(kind):

@@ -1,7 +1,5 @@
 """Simulated membership changes carry addresses, which must fit the configuration."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Messages as real bytes: they arrive whole, and a torn one does not arrive."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The reference model knows batches: what is made, joined, cancelled and evicted."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands import catalogue as c
 from tests.support.store_and_model import RETRY, pair, rejects, says
 

@@ -1,7 +1,5 @@
 """The reference model names the promise that a wrong reply or grant of the store breaks."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c

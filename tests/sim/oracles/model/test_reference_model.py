@@ -1,7 +1,5 @@
 """The reference model accepts what a store did, and rejects anything else: `witness [C1]`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -153,7 +151,7 @@ def test_runs_send_every_kind_of_request_and_the_model_checks_them():
     asked = set()
     for seed in range(12):
         case = expand_plain(seed, LONG_JOBS)
-        cluster = JobsCluster(case.changed(dead_in_calm=0), Trace())
+        cluster = JobsCluster(case.with_subject(replace(case.subject, dead_in_calm=0)), Trace())
         cluster.run()
         model, real_time = cluster.jobs.model, cluster.jobs.real_time
         assert model.state.index > 10

@@ -1,7 +1,5 @@
 """The reference model knows the storage API: what it creates, moves, fetches, renews and locks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

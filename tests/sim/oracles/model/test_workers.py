@@ -1,7 +1,5 @@
 """The reference model knows job logs, slot allocation, paused workers and tasks of workers."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.oracles.model.state import DAY_MS
 from tests.support.store_and_model import pair, rejects, says

@@ -7,7 +7,7 @@ guarantee's planted bugs within `SECONDS` of CPU time. The bugs take turns, one 
 profile has `MAIN_SECONDS`. The results replace the lines `profiles` of `table.toml`, and
 `costs.toml`. Without arguments, everything is measured.
 
-If a guarantee needs the real stack, a profile of stand-ins only has to find a bug.
+If a guarantee needs the stack engine, a profile of stand-ins only has to find a bug.
 """
 
 import json
@@ -20,7 +20,7 @@ from itertools import count, cycle, takewhile
 import tomli_w
 
 from quorker_sim.cluster.cases.broken_guarantees import TABLE
-from quorker_sim.cluster.cases.subjects import BuiltInApp
+from quorker_sim.cluster.cases.subjects import BareRaft, BuiltInApp, OnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import COSTS
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, source_named
@@ -53,9 +53,9 @@ def sample(name):
 
 def layers_of(case):
     return (
-        case.subject.has_production_code,
+        isinstance(case.subject, OnStack),
         isinstance(case.subject, BuiltInApp),
-        case.subject.has_job_store,
+        not isinstance(case.subject, BareRaft),
     )
 
 
@@ -63,7 +63,7 @@ def bug_found(profile, guarantee):
     """Return the name of a bug of the guarantee that the profile finds, or None. Bugs come first
     if their own cases run the same code as the profile, and need few runs."""
     make, is_main = source_named(profile).case, profile in guarantee.mainly
-    only_hunts = guarantee.real_code and not make(0).subject.has_production_code
+    only_hunts = guarantee.real_code and not isinstance(make(0).subject, OnStack)
     if not (is_main or only_hunts or {*guarantee.situations} & sample(profile)[1]):
         return None
     layers, first_case = layers_of(make(0)), cache(lambda make: make(0))

@@ -1,7 +1,5 @@
 """Campaigns: every seed runs once, in any number of processes and after interruptions."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

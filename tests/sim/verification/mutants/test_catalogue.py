@@ -4,8 +4,6 @@ These tests cover the bugs that a few runs show.
 `make mutants` covers all.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -15,6 +13,7 @@ import pytest
 
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.search.interpreter import Interpreter
 from quorker_sim.verification.mutants import catalogue
@@ -23,6 +22,7 @@ from quorker_sim.verification.mutants.hunt import HuntResult, digests, digests_i
 from quorker_sim.verification.mutants.matrix import Row, is_accepted, measure, replayed
 from quorker_sim.verification.mutants.mutant import PlantError, around, bug, instead, planted
 from quorker_sim.workloads.profiles import JOBS, SHORT, expand
+from tests.support.changed_cases import changed
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow
@@ -80,7 +80,7 @@ def test_planted_bug_is_found(name):
 )
 def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, section, without):
     case = found(name).report.case
-    case = case.changed(**{section: replace(case.value_of(section), **without)})
+    case = changed(case, **{section: replace(getattr(CaseKeys.of(case), section), **without)})
     with planted(MUTANTS[name]):
         assert run_case(case).violation is None
 

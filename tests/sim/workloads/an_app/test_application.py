@@ -20,8 +20,8 @@ from quorker_sim.cluster.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse
-from quorker_sim.stack_engine.devices import StackWorld
 from quorker_sim.stack_engine.stack import LEFT_BEHIND
+from quorker_sim.stack_engine.world import StackWorld
 from quorker_sim.verification.mutants.acknowledgements import unfit_signals
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted

@@ -1,4 +1,4 @@
-"""Runs of the real stack call the whole public API, and notice when it misbehaves."""
+"""Runs of the stack engine call the whole public API, and notice when it misbehaves."""
 
 from dataclasses import replace
 from functools import wraps

@@ -1,4 +1,4 @@
-"""Runs of the real stack compare the storage API with what its caller has asked for."""
+"""Runs of the stack engine compare the storage API with what its caller has asked for."""
 
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """Members notice by themselves that their states differ, without any oracle."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

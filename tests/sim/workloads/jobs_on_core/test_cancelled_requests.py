@@ -1,7 +1,5 @@
 """Clients that cancel requests or send malformed commands leave nothing behind."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 
@@ -21,7 +19,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case
 from quorker_sim.client_requests.store import StoreRequests
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.operations import CancelFetchOp, DrawnOp, Op, OpKind
+from quorker_sim.cluster.cases.operations import CancelFetchOp, DrawnOp, OpKind, new_op
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles.model.malformed_commands import EXTREME, MALFORMED
 from quorker_sim.oracles.model.reference_model import ReferenceModel
@@ -70,7 +68,7 @@ class Thinking:
 def asked(kind: OpKind) -> tuple[Thinking, StoreRequests]:
     client = Thinking()
     asks = StoreRequests(client, Case(JobsOnCore(), 1))
-    asks.ways()[kind](Op(0, kind, 1))
+    asks.ways()[kind](new_op(0, kind, 1))
     return client, asks
 
 
@@ -156,7 +154,7 @@ def test_client_sends_all_malformed_commands() -> None:
     ops = tuple(
         DrawnOp((200 + 5 * place) * MS, OpKind.STRANGE, 1, draw=0) for place in range(len(STRANGE) + 1)
     )
-    cluster = JobsCluster(case.changed(ops=ops), Trace())
+    cluster = JobsCluster(case.with_subject(replace(case.subject, ops=ops)), Trace())
     cluster.run()
     assert cluster.world.sometimes["strange command refused"] == len(MALFORMED)
     assert len(STRANGE) == len(MALFORMED) + len(EXTREME)

@@ -1,7 +1,5 @@
 """A starting job notes which features it combines."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob, StartOptions

@@ -1,7 +1,5 @@
 """The reference model replays every command, except those that other oracles judge."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs of the profile `everything` use every feature of the job store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from typing import Final

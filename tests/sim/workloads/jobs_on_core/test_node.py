@@ -1,7 +1,5 @@
 """Simulated members stop, lose connections and promote learners as real ones do."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -56,7 +54,7 @@ def test_leader_transfers_its_leadership_before_a_graceful_stop() -> None:
 
 @pytest.mark.slow
 def test_leader_promotes_a_new_learner_to_a_voter() -> None:
-    case = CASE.changed(spares=1, ops=(MemberOp(500 * MS, OpKind.ADD_MEMBER, 4),))
+    case = CASE.with_subject(replace(CASE.subject, spares=1, ops=(MemberOp(500 * MS, OpKind.ADD_MEMBER, 4),)))
     leader = leader_of(suffered(case=case).nodes)
     assert leader is not None
     assert leader.replica.raft.conf_state.voters == (1, 2, 3, 4)

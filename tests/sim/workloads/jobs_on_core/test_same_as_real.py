@@ -1,7 +1,5 @@
 """The simulated client gives the answers of the production code that it stands in for."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_sim import NotTested, run
@@ -9,7 +7,7 @@ from quorker_sim.cases.fault_table import OF_CLIENTS, On, Strikes, kinds_on, rul
 
 pytestmark = pytest.mark.slow
 
-SHARED = [kind for kind in kinds_on(On.FAST) if kind in kinds_on(On.APP)]
+SHARED = [kind for kind in kinds_on(On.CORE) if kind in kinds_on(On.APP)]
 OTHER_FAULT = {
     ("flapping", 3): "a cut link of the stand-ins loses messages, which TCP delivers later",
     ("swizzle", 0): "each engine draws its own moments",
@@ -35,7 +33,7 @@ def fault_of(kind):
 
 
 def answers(scenario):
-    """Return the acknowledged calls and the repeated jobs of the stand-ins and the real stack."""
+    """Return the acknowledged calls and the repeated jobs of the stand-ins and the stack engine."""
     for real in (False, True):
         result = run({"real": real, **scenario})
         assert result.violation is None

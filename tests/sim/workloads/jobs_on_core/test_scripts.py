@@ -1,7 +1,5 @@
 """Scripted fetches, locks and reads do what their keys say, on both engines."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.errors import InvalidInput

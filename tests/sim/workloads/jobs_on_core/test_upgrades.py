@@ -1,7 +1,5 @@
 """Members of different versions in one cluster: upgrades, downgrades and the raise of the level."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -46,7 +44,9 @@ def downgrade(node: int, at_ms: int) -> Fault:
 
 def suffered(*plan: Fault, supports: int = OLD, files: bool = False) -> JobsCluster:
     """Return the cluster at the end of its faults."""
-    case = CASE.changed(plan=plan, jobs=JobsKnobs(colocated=3, supports=supports))
+    case = replace(
+        CASE, subject=replace(CASE.subject, jobs=JobsKnobs(colocated=3, supports=supports)), plan=plan
+    )
     case = replace(case, disk=replace(case.disk, files=files))
     check_case(case, "case")
     assert run_case(case).violation is None
@@ -91,10 +91,10 @@ def test_member_can_be_downgraded_only_before_the_level_is_raised(files: bool) -
 @pytest.mark.parametrize("point", OF_FIRST_STARTS)
 def test_new_cluster_does_not_wait_after_a_crash_during_its_first_start(point: Point, voters: int) -> None:
     jobs = JobsKnobs(colocated=voters, supports=NEW, serves_from=NEW - 1)
-    new = CASE.changed(voters=voters, chaos_ns=SECOND, jobs=jobs)
+    new = replace(CASE, subject=replace(CASE.subject, voters=voters, jobs=jobs), chaos_ns=SECOND)
     assert wait_before_raise_ms(new) * MS > new.chaos_ns + new.calm_ns
     for nth in range(1, 5):
-        assert run_case(new.changed(traps=(Trap(point, nth, 200 * MS),))).violation is None, nth
+        assert run_case(replace(new, traps=(Trap(point, nth, 200 * MS),))).violation is None, nth
 
 
 @pytest.mark.slow
@@ -105,7 +105,12 @@ def test_old_log_is_raised_although_members_crash_or_have_full_disks_meanwhile(k
     for after_ms in range(2, 14):
         fault = Fault((500 + after_ms) * MS, kind, 100 * MS, node=1)
         jobs = JobsKnobs(clients=1, supports=OLD + after_ms % 5, serves_from=NEW)
-        case = CASE.changed(voters=1, chaos_ns=SECOND, jobs=jobs, plan=(*upgrade(1), fault), ops=work)
+        case = replace(
+            CASE,
+            subject=replace(CASE.subject, voters=1, jobs=jobs, ops=work),
+            chaos_ns=SECOND,
+            plan=(*upgrade(1), fault),
+        )
         report = run_case(replace(case, disk=replace(case.disk, files=True, median_ns=2 * MS)))
         assert report.violation is None, after_ms
         assert "old log raised at once" in report.sometimes
@@ -143,12 +148,12 @@ def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
 @pytest.mark.parametrize("files", [False, True])
 def test_old_log_is_raised_although_a_member_crashes_while_it_writes_the_raise(nth: int, files: bool) -> None:
     work = tuple(EnqueueOp(at_ms * MS, 1) for at_ms in range(100, 1900, 100))
-    case = CASE.changed(
-        jobs=JobsKnobs(colocated=3, supports=OLD, serves_from=NEW),
+    case = replace(
+        CASE,
+        subject=replace(CASE.subject, jobs=JobsKnobs(colocated=3, supports=OLD, serves_from=NEW), ops=work),
         disk=replace(CASE.disk, files=files),
         plan=upgrade(1, 2, 3, at_ms=700),
         traps=(Trap(Point.RAISE_ISSUED, nth, 50 * MS),),
-        ops=work,
     )
     cluster = JobsCluster(case, Trace())
     armed = cluster.world.traps.armed[Point.RAISE_ISSUED]

@@ -30,6 +30,7 @@ from quorker_sim.workloads.store_alone.caps import OF_QUERIES, OF_RULES, lowered
 from quorker_sim.workloads.store_alone.commands import DrawnCommands
 from quorker_sim.workloads.store_alone.declarations import job_options, options_in
 from quorker_sim.world.randomness import Stream
+from tests.support.changed_cases import changed
 from tests.support.drawn_logs import drawn_log
 
 
@@ -94,7 +95,10 @@ def test_cap_that_a_run_lowers_does_not_stay_in_the_decoder(monkeypatch):
 def test_run_is_the_same_with_and_without_a_story():
     case = case_with(*["EnqueueJobs", "CompleteJob", "deadline"] * 5, "read")
     assert run_case(case).digest == run_case(case, story=Story()).digest
-    assert run_case(case).digest != run_case(case.changed(moves=case.subject.moves[1:])).digest
+    assert (
+        run_case(case).digest
+        != run_case(case.with_subject(replace(case.subject, moves=case.subject.moves[1:]))).digest
+    )
 
 
 def plant(monkeypatch, kind, handler):
@@ -143,7 +147,7 @@ def test_change_of_an_outdated_copy_of_a_job_is_noticed(monkeypatch):
 def first_violation(focus, *names):
     """Return the first violation in a few runs that repeat these moves."""
     knobs = StoreKnobs(focus=focus)
-    cases = (case_with(*names * 8).changed(seed=seed, store=knobs) for seed in range(20))
+    cases = (changed(case_with(*names * 8), seed=seed, store=knobs) for seed in range(20))
     return next(filter(None, (run_case(case).violation for case in cases)))
 
 

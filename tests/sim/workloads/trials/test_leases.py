@@ -1,4 +1,4 @@
-"""Runs of the real stack notice a lease that ends too early, lasts too long or is left behind."""
+"""Runs of the stack engine notice a lease that ends too early, lasts too long or is left behind."""
 
 import re
 from dataclasses import replace
@@ -19,7 +19,14 @@ from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble, name_of, situation_of
+from quorker_sim.cluster.cases.lease_situations import (
+    OF_LEASES,
+    ROUND,
+    Disruption,
+    Stake,
+    name_of,
+    situation_of,
+)
 from quorker_sim.cluster.cases.operations import (
     DrawnOp,
     EnqueueOp,
@@ -33,7 +40,7 @@ from quorker_sim.cluster.cases.operations import (
 )
 from quorker_sim.cluster.cases.oracle_names import LOSSES
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
-from quorker_sim.cluster.cases.variants import with_jobs
+from quorker_sim.cluster.cases.variants import turned_into, with_jobs
 from quorker_sim.cluster.generators.on_stack import AROUND_CLIENTS
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.formats import check_case
@@ -68,7 +75,8 @@ JOB, LOCK = EnqueueOp(800 * MS, 1), LockOp(800 * MS, 1, hold_ms=2_000)
 
 def of_app(case, action, draws=3):
     ops = tuple(UseOp(800 * MS, 1, action=action, draw=draw) for draw in range(draws))
-    return case.turned_into(BuiltInApp, ops=ops)
+    case = turned_into(case, BuiltInApp)
+    return case.with_subject(replace(case.subject, ops=ops))
 
 
 def verdict(case, *changes):
@@ -95,7 +103,7 @@ def test_any_round_of_seeds_plans_each_situation_once():
 
 
 def test_run_lasts_for_two_more_leases_after_a_holder_was_cut_off():
-    cases = [expand(seed, LEASES) for seed in range(10 * ROUND) if Trouble.CUT_OFF in situation_of(seed)]
+    cases = [expand(seed, LEASES) for seed in range(10 * ROUND) if Disruption.CUT_OFF in situation_of(seed)]
     assert len({case.subject.jobs.ttl_ms for case in cases}) > 1
     for case in cases:
         cut = case.plan[0]
@@ -115,20 +123,30 @@ def test_profile_leases_reaches_each_situation_and_breaks_no_guarantee():
 
 def test_trouble_counts_only_for_what_is_held_when_it_comes():
     def noted(*ops):
-        return {*run_case(ALONE.changed(plan=(CUT_OFF,), ops=ops)).sometimes} & {*OF_LEASES}
+        return {
+            *run_case(replace(ALONE, subject=replace(ALONE.subject, ops=ops), plan=(CUT_OFF,))).sometimes
+        } & {*OF_LEASES}
 
     assert noted(replace(LOCK, hold_ms=20)) == set()
     assert noted(JOB) - {"running job: reconnected"} == {"running job: cut off", Stake.T2, Stake.T3, Stake.T5}
 
 
-@pytest.mark.parametrize("case", [ALONE.changed(ops=(JOB,)), of_app(ALONE, "enqueue")], ids=["plain", "app"])
+@pytest.mark.parametrize(
+    "case",
+    [ALONE.with_subject(replace(ALONE.subject, ops=(JOB,))), of_app(ALONE, "enqueue")],
+    ids=["plain", "app"],
+)
 def test_task_that_outlives_its_lease_is_noticed_even_if_the_client_trusts_that_lease(case):
     trusting = property(lambda session: session._renewed_ms + 3 * session.config.ttl_ms)
     found = verdict(replace(case, plan=(CUT_OFF,)), instead(ClientSession, "lease_deadline_ms", trusting))
     assert found.oracle == "no overlap [T3]"
 
 
-@pytest.mark.parametrize("case", [ALONE.changed(ops=(LOCK,)), of_app(ALONE, "lock")], ids=["plain", "app"])
+@pytest.mark.parametrize(
+    "case",
+    [ALONE.with_subject(replace(ALONE.subject, ops=(LOCK,))), of_app(ALONE, "lock")],
+    ids=["plain", "app"],
+)
 def test_holder_that_is_not_told_of_its_lost_lock_is_noticed(case):
     found = verdict(replace(case, plan=(CUT_OFF,)), instead(lock_requests, "notify_lost", always(None)))
     assert found.oracle == "no overlap [T3]"
@@ -140,7 +158,9 @@ def test_holder_that_is_slightly_late_for_the_ttl_of_its_lock_is_noticed_on_a_lo
 
 
 def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
-    case = ALONE.changed(ops=(JOB, PlainOp(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
+    case = replace(
+        ALONE, subject=replace(ALONE.subject, ops=(JOB, PlainOp(900 * MS, OpKind.CLOSE, 1))), plan=(CUT_OFF,)
+    )
     deaf = around(
         Worker, "on_cancel", lambda cancel, worker, *why: worker._shutdown.is_set() or cancel(worker, *why)
     )
@@ -148,14 +168,21 @@ def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
 
 
 def test_holder_that_continues_after_a_pause_is_noticed():
-    case = ALONE.changed(ops=(JOB,), plan=(Fault(SECOND, FaultKind.CLIENT_PAUSE, 1_300 * MS, client=1),))
+    case = replace(
+        ALONE,
+        subject=replace(ALONE.subject, ops=(JOB,)),
+        plan=(Fault(SECOND, FaultKind.CLIENT_PAUSE, 1_300 * MS, client=1),),
+    )
     assert verdict(case, instead(Worker, "on_cancel", always(None))).oracle == "no overlap [T3]"
 
 
 def test_client_that_waits_for_a_silent_leader_is_noticed():
     silence = Fault(5 * SECOND, FaultKind.SILENT_CRASH, 9 * SECOND, Target.LEADER)
-    case = ALONE.changed(
-        voters=3, chaos_ns=14 * SECOND, plan=(silence,), ops=2 * (replace(JOB, at_ns=4 * SECOND),)
+    case = replace(
+        ALONE,
+        subject=replace(ALONE.subject, voters=3, ops=2 * (replace(JOB, at_ns=4 * SECOND),)),
+        chaos_ns=14 * SECOND,
+        plan=(silence,),
     )
     case = with_jobs(case, clients=2, slots=1, timing="default", ttl_ms=10_000)
     found = verdict(case, *MUTANTS["real-client-redials-a-silent-member"].changes)
@@ -171,8 +198,11 @@ def test_member_that_keeps_a_dropped_connection_is_noticed(name):
 
 
 def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
-    case = ALONE.changed(
-        chaos_ns=SECOND, ops=(LOCK,), plan=(Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=2),)
+    case = replace(
+        ALONE,
+        subject=replace(ALONE.subject, ops=(LOCK,)),
+        chaos_ns=SECOND,
+        plan=(Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=2),),
     )
     found = verdict(case, *MUTANTS["real-cancelled-caller-keeps-its-lock"].changes)
     assert found.oracle == "calls leave nothing behind"
@@ -197,7 +227,10 @@ def test_mistake_of_a_holder_in_a_long_outage_is_noticed(name, words):
 def test_outage_is_long_only_if_it_outlasts_a_call_and_not_the_session():
     def is_noted(seconds, ttl_ms):
         plan = (replace(CUT_OFF, for_ns=seconds * SECOND),)
-        case = with_jobs(ALONE.changed(chaos_ns=7 * SECOND, ops=(JOB,), plan=plan), ttl_ms=ttl_ms)
+        case = with_jobs(
+            replace(ALONE, subject=replace(ALONE.subject, ops=(JOB,)), chaos_ns=7 * SECOND, plan=plan),
+            ttl_ms=ttl_ms,
+        )
         return "running job: long outage" in run_case(case).sometimes
 
     assert [is_noted(5, 8_000), is_noted(2, 8_000), is_noted(5, 1_000)] == [True, False, False]
@@ -218,7 +251,9 @@ def test_job_that_has_run_and_is_never_reported_is_noticed():
 
 def test_caller_that_is_cancelled_at_any_moment_hands_its_lock_on_without_an_overlap():
     ops = (replace(LOCK, hold_ms=200, wait=True), replace(LOCK, at_ns=900 * MS, hold_ms=10, node=2))
-    case = with_jobs(ALONE.changed(chaos_ns=SECOND, ops=ops), clients=2, colocated=1)
+    case = with_jobs(
+        replace(ALONE, subject=replace(ALONE.subject, ops=ops), chaos_ns=SECOND), clients=2, colocated=1
+    )
     for moment in range(1, 9):
         cancel = Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=moment)
         assert run_case(replace(case, plan=(cancel,))).violation is None
@@ -246,7 +281,10 @@ def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan, o
 
 
 def test_holder_that_is_late_for_its_deadline_is_noticed_before_its_lease_ends():
-    found = verdict(ALONE.changed(ops=(JOB,), plan=(CUT_OFF,)), instead(sessions, "LEASE_SHARE", 0.82))
+    found = verdict(
+        replace(ALONE, subject=replace(ALONE.subject, ops=(JOB,)), plan=(CUT_OFF,)),
+        instead(sessions, "LEASE_SHARE", 0.82),
+    )
     assert "beyond its local deadline" in found.detail
     assert [kind for kind, _ in found.subjects] == ["token"]
 
@@ -298,11 +336,13 @@ def test_leader_is_not_blamed_for_entries_that_it_made_before_it_knew_of_a_sessi
 def test_leader_may_be_only_25_ms_later_after_a_burst_of_commands():
     offers = (DrawnOp(600 * MS, OpKind.OFFER, 1, draw=draw) for draw in range(6))
     burst = (SendOp(800 * MS + step * 3 * MS // 10, 1) for step in range(10))
-    case = with_jobs(ALONE, invisibility_ms=3).changed(
+    case = with_jobs(ALONE, invisibility_ms=3)
+    case = replace(
+        case,
+        subject=replace(case.subject, ops=(*offers, *burst, FetchOp(804 * MS, 1, draw=5))),
         chaos_ns=SECOND,
         network=NetworkKnobs(median_ns=MS // 10),
         disk=DiskKnobs(median_ns=MS // 10),
-        ops=(*offers, *burst, FetchOp(804 * MS, 1, draw=5)),
     )
     assert verdict(case, instead(driver, "DEFER_MS", 70)).oracle == "leases end in time [T5]"
 
@@ -314,7 +354,7 @@ def test_session_that_outlasts_the_restart_of_its_process_is_noticed():
 
 
 def test_session_that_outlasts_the_shutdown_of_its_process_is_noticed():
-    case = ALONE.changed(ops=(PlainOp(SECOND, OpKind.CLOSE, 1),))
+    case = ALONE.with_subject(replace(ALONE.subject, ops=(PlainOp(SECOND, OpKind.CLOSE, 1),)))
     assert "has shut down" in verdict(case, instead(Client, "close", AsyncMock())).detail
 
 
@@ -322,7 +362,9 @@ def test_session_that_outlasts_the_shutdown_of_its_process_is_noticed():
 def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed(plan):
     ops = (UseOp(800 * MS, 1, action=action) for action in ("stop-worker", "fetch"))
     case = with_jobs(
-        ALONE.changed(ops=tuple(ops), plan=plan).turned_into(BuiltInApp), idle_ms=100, audit=False
+        turned_into(replace(ALONE, subject=replace(ALONE.subject, ops=tuple(ops)), plan=plan), BuiltInApp),
+        idle_ms=100,
+        audit=False,
     )
     unused = around(
         ClientSession, "_on_renewed", lambda handle, session, _, error: handle(session, False, error)
@@ -334,7 +376,11 @@ def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed(plan):
 def test_outage_excuses_a_lost_lease_by_how_long_the_holder_was_really_cut_off(second_at_ms, is_short):
     """Two outages of 200 ms are short for a lease of 3 s only if they overlap."""
     first = replace(CUT_OFF, for_ns=200 * MS)
-    case = ALONE.changed(ops=(JOB,), plan=(first, replace(first, at_ns=second_at_ms * MS)))
+    case = replace(
+        ALONE,
+        subject=replace(ALONE.subject, ops=(JOB,)),
+        plan=(first, replace(first, at_ns=second_at_ms * MS)),
+    )
     case = with_jobs(replace(case, chaos_ns=5 * SECOND), ttl_ms=3_000)
     violation = verdict(case, instead(ClientSession, "_renew", always(None)))
     assert (violation is not None and violation.oracle == "leases last [T2]") == is_short
@@ -359,7 +405,7 @@ def test_log_time_at_a_wrong_rate_is_noticed(rate, oracle):
 
 
 def test_promotion_of_a_learner_has_the_current_log_time():
-    case = ALONE.changed(spares=1, ops=(MemberOp(SECOND, OpKind.ADD_MEMBER, 2),))
+    case = ALONE.with_subject(replace(ALONE.subject, spares=1, ops=(MemberOp(SECOND, OpKind.ADD_MEMBER, 2),)))
     assert [run_case(replace(case, seed=seed)).violation for seed in range(3)] == 3 * [None]
 
 
@@ -379,7 +425,12 @@ def test_lost_lock_that_passes_its_check_is_noticed_by_the_same_oracle():
 def test_job_that_starts_after_its_deadline_is_noticed_although_it_takes_no_time(trusts_its_lease):
     """A grant waits in the network. After some of these outages, the worker's deadline has passed,
     but its lease has not ended."""
-    case = with_jobs(ALONE.changed(ops=(EnqueueOp(1_010 * MS, 2),)), clients=2, visitors=1, endless_ppm=0)
+    case = with_jobs(
+        ALONE.with_subject(replace(ALONE.subject, ops=(EnqueueOp(1_010 * MS, 2),))),
+        clients=2,
+        visitors=1,
+        endless_ppm=0,
+    )
     changes = MUTANTS["real-late-job-is-started"].changes
     if trusts_its_lease:
         trusting = property(lambda session: session._renewed_ms + 3 * session.config.ttl_ms)

@@ -37,13 +37,13 @@ RETRIES_AWAITED_MS: Final = 600_000  # Without `until`, no story waits longer fo
 ENDLESS_WAIT_MS: Final = HOUR_MS  # Such a wait for a job or a lock does not keep a run going.
 
 
-def planned_ns(case: Case) -> int:
+def planned_ns(case: Case[Deployment]) -> int:
     """Return when the last line of the file has begun, and each fault with `for` has ended."""
     ends = (fault.at_ns + (fault.for_ns if fault.for_ns < FOREVER_NS else 0) for fault in case.plan)
     return max([0, *ends, *(op.at_ns for op in case.subject.ops)])
 
 
-def members_at(case: Case, at_ns: int) -> int:
+def members_at(case: Case[Deployment], at_ns: int) -> int:
     """Return the number of members at this time, if all earlier changes of the file are made."""
     changes = [op.kind for op in case.subject.ops if op.at_ns <= at_ns]
     return case.subject.voters + changes.count(OpKind.ADD_MEMBER) - changes.count(OpKind.REMOVE)
@@ -61,7 +61,7 @@ def usual_side(word: str, everybody: Sequence[ProcessId]) -> tuple[ProcessId, ..
     return tuple(everybody) if FAULTS[word].kind in (*OF_LINKS, F.SLOW_PAIR, F.LOSSY_LINK) else ()
 
 
-def later_members(fault: Fault, case: Case) -> list[ProcessId]:
+def later_members(fault: Fault, case: Case[Deployment]) -> list[ProcessId]:
     """Return the new members and workers for which a fault holds when they join, in that order."""
     if fault.kind in OF_SIGNALS:
         return []
@@ -71,7 +71,7 @@ def later_members(fault: Fault, case: Case) -> list[ProcessId]:
     return [name for at_ns, name in added if at_ns < fault.at_ns + fault.for_ns and name in fault.group]
 
 
-def later_workers(case: Case) -> dict[ProcessId, int]:
+def later_workers(case: Case[Deployment]) -> dict[ProcessId, int]:
     """Return when each worker of `add-worker` starts."""
     return {name: fault.at_ns for fault in case.plan if fault.kind is F.ADD_WORKER for name in fault.group}
 
@@ -80,7 +80,7 @@ def drift_words(ppm: int) -> str:
     return f"{abs(ppm) / 10_000:g} % too {'fast' if ppm > 0 else 'slowly'}"
 
 
-def has_other_targets(fault: Fault, case: Case, exists: Callable[[ProcessId], bool]) -> bool:
+def has_other_targets(fault: Fault, case: Case[Deployment], exists: Callable[[ProcessId], bool]) -> bool:
     """Return whether the member of a fault has been removed or not yet added, while its line has
     other targets. A line for a zone has a fault for each member that is ever in this zone."""
     line = (WORDS[fault.kind], fault.at_ns, fault.for_ns)
@@ -98,7 +98,7 @@ def links_of(fault: Fault, struck: Sequence[ProcessId]) -> list[Link]:
     return {F.DEAF: incoming, F.MUTE: outgoing}.get(fault.kind, outgoing + incoming)
 
 
-def delay_ns(fault: Fault, case: Case) -> int:
+def delay_ns(fault: Fault, case: Case[Deployment]) -> int:
     """Return the `delay` of a slow link or disk."""
     return fault.amount * (US if fault.kind is F.SLOW_PAIR else case.disk.median_ns)
 
@@ -110,12 +110,12 @@ def usual_delays(case: Case[Deployment]) -> dict[Link, float]:
 
 
 def describe_deployment_fault(
-    fault: Fault, struck: Sequence[ProcessId], later: Sequence[ProcessId], case: Case
+    fault: Fault, struck: Sequence[ProcessId], later: Sequence[ProcessId], case: Case[Deployment]
 ) -> tuple[FaultStart, dict[str, Any]]:
     """Return the data and the details of the event with which a fault begins. It also holds for
     the members `later`, which have not joined yet."""
     others = [name for name in fault.others if name not in (*struck, *fault.group)]
-    is_rest = {*struck, *fault.group, *others} == {*case.process_names}
+    is_rest = {*struck, *fault.group, *others} == {*case.subject.process_names}
     targets = [*map(lane, struck), *(fill("the future {}", lane(name)) for name in later)]
     size_ns = abs(fault.amount) * MS if fault.kind is F.CLOCK_WRONG_FOR_GOOD else delay_ns(fault, case)
     time = format_length(fault.for_ns) if fault.for_ns < FOREVER_NS else "the rest of the run"
@@ -146,15 +146,15 @@ def describe_deployment_fault(
     return start, details
 
 
-def _words_of_task(fault: Fault, struck: Sequence[ProcessId], case: Case) -> dict[str, str]:
+def _words_of_task(fault: Fault, struck: Sequence[ProcessId], case: Case[Deployment]) -> dict[str, str]:
     task = TaskCall.of(fault.call).words() if fault.call else "a job"
-    if struck and {*struck} != {*case.hosts_of_clients[:-1]}:
+    if struck and {*struck} != {*case.subject.processes_of_clients[:-1]}:
         task = fill("{} on {}", task, listed([*map(lane, struck)]))
     after = f" after {format_duration(fault.amount * MS)}," if fault.amount else ""
     return {"task": task, "error": fault.error, "after": after}
 
 
-def why_impossible(fault: Fault, case: Case) -> Iterator[str]:
+def why_impossible(fault: Fault, case: Case[Deployment]) -> Iterator[str]:
     """Yield why a deployment cannot have this fault. No line of a file causes these reasons, but a
     saved run may have been edited."""
     if fault.kind not in WORDS:
@@ -163,11 +163,11 @@ def why_impossible(fault: Fault, case: Case) -> Iterator[str]:
         yield f"amount: {fault.amount / 1e6} must be from {RATES[0] - 1} to {RATES[1] - 1}"
     if fault.kind is F.LOSSY_LINK and not SHARES[0] <= fault.amount / 1e6 <= SHARES[1]:
         yield f"amount: {fault.amount / 1e6} must be from {SHARES[0]} to {SHARES[1]}"
-    if fault.kind is F.ADD_WORKER and not {*fault.group} & {*case.hosts_of_clients[:-1]}:
+    if fault.kind is F.ADD_WORKER and not {*fault.group} & {*case.subject.processes_of_clients[:-1]}:
         yield f"group: {fault.kind} must name a worker"
     if fault.app and fault.kind not in OF_DEPLOYS:
         yield f"app: {fault.kind} starts no worker; leave it out"
-    if unknown := {*fault.group, *fault.others} - {*case.process_names}:
-        yield f"group: {min(unknown)!r} must be one of: {', '.join(case.process_names)}"
+    if unknown := {*fault.group, *fault.others} - {*case.subject.process_names}:
+        yield f"group: {min(unknown)!r} must be one of: {', '.join(case.subject.process_names)}"
     if bool(fault.group) == (fault.target in (Target.LEADER, Target.FOLLOWER, Target.HOLDER)):
         yield 'group: give either a group, or the target "leader", "follower" or "holder"'

@@ -17,12 +17,12 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_sim.cluster.cases.deployments.task_calls import COLLECTED, ENDS_BLOCK, TaskCall
 from quorker_sim.cluster.cases.deployments.values import advice
-from quorker_sim.cluster.cases.operations import Op, OpKind
+from quorker_sim.cluster.cases.operations import DeploymentOp, TaskOp
 
 CHAIN_MAX: Final = 100  # The oracles follow a chain by recursion.
 
 
-def connected(ops: Iterable[tuple[Op, str]]) -> list[Op]:
+def connected(ops: Iterable[tuple[DeploymentOp, str]]) -> list[DeploymentOp]:
     """Return the operations with handles in place of names. Each comes with its `name`, or ""."""
     calls = _Calls()
     for op, name in ops:
@@ -33,7 +33,7 @@ def connected(ops: Iterable[tuple[Op, str]]) -> list[Op]:
 
 class _Calls:
     def __init__(self) -> None:
-        self.ops: list[Op] = []
+        self.ops: list[DeploymentOp] = []
         self._numbers = count(1)
         self._jobs: dict[str, int] = {}  # the handles, by name
         self._batches: dict[str, int] = {}
@@ -41,8 +41,8 @@ class _Calls:
         self._block: list[int] = []  # the positions in `ops` of the open block
         self._opener: tuple[int, int, int] | None = None  # its time, caller and batch
 
-    def add(self, op: Op, name: str) -> None:
-        if op.kind is OpKind.ENQUEUE and op.call:
+    def add(self, op: DeploymentOp, name: str) -> None:
+        if isinstance(op, TaskOp) and op.call:
             op = replace(op, call=self._connect(op, TaskCall.of(op.call), name).encoded())
         self.ops.append(op)
 
@@ -54,7 +54,7 @@ class _Calls:
         self._block = []
         self._opener = None
 
-    def _connect(self, op: Op, call: TaskCall, name: str) -> TaskCall:
+    def _connect(self, op: DeploymentOp, call: TaskCall, name: str) -> TaskCall:
         call = self._with_batch(op, self._with_parent(call))
         if call.after and call.after == call.batch:
             raise InvalidInput(f"{call.where}.using: the job would wait for its own batch; leave `batch` out")
@@ -89,7 +89,7 @@ class _Calls:
         using = {key: value for key, value in call.using.items() if key != "after"}
         return call._replace(using=using, after=handle)
 
-    def _with_batch(self, op: Op, call: TaskCall) -> TaskCall:
+    def _with_batch(self, op: DeploymentOp, call: TaskCall) -> TaskCall:
         name = call.using.get("batch")
         if name in self._jobs:
             raise InvalidInput(f"{call.where}.using.batch: {name!r} is the name of a job; choose another")

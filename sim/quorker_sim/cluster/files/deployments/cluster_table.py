@@ -55,7 +55,7 @@ class ClusterTable:
             disk=FAST_DISK,
         )
         self.members = [*map(member_id, self.case.nodes)]
-        *self.workers, self.client = self.case.hosts_of_clients
+        *self.workers, self.client = self.case.subject.processes_of_clients
         self.zones = self._zones()
 
     def _knobs(self, members: int) -> DeploymentKnobs:
@@ -96,7 +96,7 @@ class ClusterTable:
         if len(self.workers) == WORKERS_MAX:
             line.refuse("kind", f"would add worker {WORKERS_MAX + 1}, and a file may have {WORKERS_MAX}")
         self.case = with_jobs(self.case, clients=len(self.workers) + 2)
-        *self.workers, self.client = self.case.hosts_of_clients
+        *self.workers, self.client = self.case.subject.processes_of_clients
         if zone:
             self.zones |= {self.client: self.zones[self.workers[-1]], self.workers[-1]: zone}
         return self.workers[-1]

@@ -39,12 +39,12 @@ from quorker_sim.cluster.cases.deployments.vocabulary import (
 )
 from quorker_sim.cluster.cases.operations import (
     CounterOp,
+    DeploymentOp,
     FetchOp,
     IncrementOp,
     MemberOp,
     NamedLockOp,
     OfferOp,
-    Op,
     OpKind,
     RuleOp,
     TaskOp,
@@ -93,14 +93,24 @@ def case_of_deployment(cluster: ClusterTable, items: Sequence[tuple[str, object]
     calls = connected((_call(line, cluster), _name_of_job(line)) for line in lines if line.word in OPS)
     knobs = cluster.case.subject.deployment
     versions = dict.fromkeys(app_in(line.values) for line in lines)
-    case = cluster.case.changed(
-        deployment=replace(knobs, versions=tuple(each for each in versions if each not in ("", knobs.app))),
-        spares=len(cluster.members) - cluster.case.subject.voters,
+    case = replace(
+        cluster.case,
+        subject=replace(
+            cluster.case.subject,
+            deployment=replace(
+                knobs, versions=tuple(each for each in versions if each not in ("", knobs.app))
+            ),
+            spares=len(cluster.members) - cluster.case.subject.voters,
+            ops=by_time([*changes, *calls]),
+        ),
         plan=by_time([*workers, *(fault for _, fault in faults)]),
-        ops=by_time([*changes, *calls]),
     )
-    round_trips = tuple(cluster.round_trips(case.process_names))
-    return case.changed(chaos_ns=max(1, planned_ns(case), until_ns), round_trips=round_trips)
+    round_trips = tuple(cluster.round_trips(case.subject.process_names))
+    return replace(
+        case,
+        subject=replace(case.subject, round_trips=round_trips),
+        chaos_ns=max(1, planned_ns(case), until_ns),
+    )
 
 
 def _numbered(lines: Sequence[FileLine]) -> Iterator[FileLine]:
@@ -178,7 +188,7 @@ def _new_worker(line: FileLine, cluster: ClusterTable) -> Fault:
     return Fault(line.at_ns, F.ADD_WORKER, 0, group=group, app=_version(line, cluster))
 
 
-def _changes(line: FileLine, cluster: ClusterTable) -> Iterator[Op]:
+def _changes(line: FileLine, cluster: ClusterTable) -> Iterator[MemberOp]:
     """Yield the operator's steps, and add a new member to `cluster`."""
     word, at_ns, values, _ = line
     zone = _zone(values, cluster) if "zone" in values else cluster.zones.get(cluster.client)
@@ -337,7 +347,7 @@ def _amount(line: FileLine) -> int:
 # ---------------------------------------------------------------------- calls
 
 
-def _call(line: FileLine, cluster: ClusterTable) -> Op:
+def _call(line: FileLine, cluster: ClusterTable) -> DeploymentOp:
     word, at_ns, values, _ = line
     holds = word in ("fetch", "lock")
     if (holds or "worker" in values) and not cluster.workers:

@@ -4,6 +4,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import replace
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
@@ -20,7 +21,7 @@ from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import MachineKnobs
-from quorker_sim.cluster.cases.lease_situations import ROUND, Held, Trouble, situation_of
+from quorker_sim.cluster.cases.lease_situations import ROUND, Disruption, Held, situation_of
 from quorker_sim.oracles.removed_safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
@@ -81,23 +82,26 @@ def real(seed: int) -> Case:
 
 
 def real_restore(seed: int) -> Case:
-    return real(seed).changed(restores=True)
+    case = real(seed)
+    return case.with_subject(replace(case.subject, restores=True))
 
 
 def real_power_cuts(seed: int) -> Case:
     """Return a case in which all members lose their power twice."""
     case = real(seed)
     plan = (Fault(case.chaos_ns * fifths // 5, FaultKind.POWER_CUT, 50 * MS) for fifths in (2, 4))
-    return case.changed(plan=tuple(plan), machine=MachineKnobs(), restores=False)
+    return replace(
+        case, subject=replace(case.subject, machine=MachineKnobs(), restores=False), plan=tuple(plan)
+    )
 
 
 def trial(seed: int) -> Case:
     return expand(seed, LEASES)
 
 
-def _trial_of(seed: int, kind: Held | Trouble) -> Case:
-    """Return the trials with this kind of holder or trouble, one after another."""
-    kinds: list[Held | Trouble] = [*Held] if isinstance(kind, Held) else [*Trouble]
+def _trial_of(seed: int, kind: Held | Disruption) -> Case:
+    """Return the trials with this kind of holder or disruption, one after another."""
+    kinds: list[Held | Disruption] = [*Held] if isinstance(kind, Held) else [*Disruption]
     return trial(seed * len(kinds) + kinds.index(kind))
 
 
@@ -110,20 +114,20 @@ def lending_trial(seed: int) -> Case:
 
 
 def new_leader_trial(seed: int) -> Case:
-    return _trial_of(seed, Trouble.NEW_LEADER)
+    return _trial_of(seed, Disruption.NEW_LEADER)
 
 
 def reconnect_trial(seed: int) -> Case:
-    return _trial_of(seed, Trouble.RECONNECTED)
+    return _trial_of(seed, Disruption.RECONNECTED)
 
 
 def no_worker_trial(seed: int) -> Case:
-    return _trial_of(seed, Trouble.NO_WORKER)
+    return _trial_of(seed, Disruption.NO_WORKER)
 
 
 def outage_trial(seed: int) -> Case:
     """Return the trials in which a long outage meets locks and fetches, in turn."""
-    situation = Held.FETCH if seed % 2 else Held.LOCK, Trouble.LONG_OUTAGE
+    situation = Held.FETCH if seed % 2 else Held.LOCK, Disruption.LONG_OUTAGE
     return trial(seed // 2 * ROUND + [*map(situation_of, range(ROUND))].index(situation))
 
 
@@ -243,7 +247,7 @@ def _keep_last_success(reports: Reports) -> None:
 
 
 # fmt: off
-REAL_STACK: Final = (
+ON_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
         around(WRITER, "write", write_without_sync), oracles=FORGOTTEN, case=real),
     bug("real-driver-writes-behind", "The driver reports new entries as durable, but writes them only with the next ones.",

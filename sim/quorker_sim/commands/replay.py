@@ -28,7 +28,7 @@ from quorker_sim.cases.report import RunReport, breach_words, is_own_failure
 from quorker_sim.cases.subjects import SimulationOfHosts, UsersSimulation
 from quorker_sim.cases.units import duration_text
 from quorker_sim.cluster.cases.subjects import Members
-from quorker_sim.cluster.files.doubtful_cases import warn_of_twins
+from quorker_sim.cluster.files.doubtful_cases import warn_of_stand_ins
 from quorker_sim.cluster.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.commands.failures import failure_lines, print_failure
 from quorker_sim.commands.progress import progress_line
@@ -382,7 +382,7 @@ def replay(
             report = run_traced(case, trace=trace, output=output)
             warn_unused("no story is printed", full=full or None)
     if saved is not None and is_handwritten(scenario):
-        warn_of_twins(case)
+        warn_of_stand_ins(case)
         for miss in (*mistakes_in(scenario), *misses(scenario, [report])):
             warn(miss)
     if sys.flags.optimize:

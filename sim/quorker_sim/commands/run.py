@@ -14,7 +14,7 @@ from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.cluster.cases.broken_guarantees import breach_label
-from quorker_sim.cluster.files.doubtful_cases import warn_of_twins
+from quorker_sim.cluster.files.doubtful_cases import warn_of_stand_ins
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.replay import (
     Bug,
@@ -87,7 +87,7 @@ def run(
     if scenario.expect.mutant:
         mutant_named(scenario.expect.mutant, f"{file}.expect.mutant")
     cases = scenario.cases() if seed is None else [replace(scenario.case, seed=checked_seed(seed, "--seed"))]
-    warn_of_twins(scenario.case)
+    warn_of_stand_ins(scenario.case)
     if mutant:
         return run_with_mutant(mutant, scenario, cases, trace=trace, output=output)
     reports = [run_traced(case, trace=trace, output=output) for case in cases]

@@ -16,7 +16,6 @@ from quorker_sim import run
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs, DiskKnobs
 from quorker_sim.cases.fault_table import On, kinds_on
-from quorker_sim.cluster.cases.numbered_ops import parts_of
 from quorker_sim.cluster.cases.operations import OpKind
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.cluster.files.case_keys import CaseKeys
@@ -38,6 +37,7 @@ from tests.support.case_strategies import (
     details_of,
     jobs_cases,
     member_ops,
+    parts_of,
     raft_cases,
 )
 

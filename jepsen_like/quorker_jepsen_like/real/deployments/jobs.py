@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import signal
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
@@ -47,7 +48,6 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cluster.cases.subjects import Deployment
-from quorker_sim.cluster.files.cluster_format import CLUSTER_FORMAT
 from quorker_sim.deployment.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
 from quorker_sim.deployment.users_app import import_app
 from quorker_transport.connection import Connection
@@ -69,11 +69,11 @@ class JobOrders:
         knobs = replace(case.subject.deployment, folder=str(Path(case.subject.deployment.folder).resolve()))
         self.folder.mkdir(parents=True)
         without_ops = case.with_subject(replace(case.subject, ops=(), deployment=knobs))
-        (self.folder / "case").write_text(json.dumps(CLUSTER_FORMAT.write_token(without_ops)))
+        (self.folder / "case").write_bytes(pickle.dumps(without_ops))
 
     def read_case(self) -> Case[Deployment]:
-        table = json.loads((self.folder / "case").read_text())
-        return CLUSTER_FORMAT.read_token(table, "case").of(Deployment)
+        case: Case = pickle.loads((self.folder / "case").read_bytes())  # noqa: S301  # The runner wrote it.
+        return case.of(Deployment)
 
     def install(self, process: str, app: str) -> None:
         """Let a process start with this version of the App from now on."""

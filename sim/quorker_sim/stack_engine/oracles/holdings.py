@@ -6,7 +6,6 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 
 from quorker.worker.worker import Worker
-from quorker_sim.stack_engine.oracles.leftovers import OpenCalls
 from quorker_sim.stack_engine.process import Process
 from quorker_sim.world.process_ids import client_id
 from quorker_transport.connection import Connection

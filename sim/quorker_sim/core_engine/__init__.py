@@ -21,6 +21,6 @@ A *stand-in* is a simplified module that replaces I/O code. Each item names modu
 * `disks/file_disk.py` and `world/crash_states.py` for `directory/disk.py`: writes,
   at the level of files.
 * `world/clock.py` for `clock.py`: wall and monotonic time.
-* `cluster/stories/recordings/replay.py` for `directory/flight_recorder.py`: inputs of a real member, run
-  again.
+* `cluster/stories/recordings/replay.py` for `directory/flight_recorder.py`: inputs of a real
+  member, run again.
 """

@@ -62,7 +62,7 @@ class Phases[MemberT: SimMember](NodesRun[SimWorld, MemberT]):
 
     # ------------------------------------------------------------------ for subclasses
 
-    def prepare(self) -> None:  # noqa: B027  # Most engines prepare nothing.
+    def prepare(self) -> None:
         """Create the objects that all nodes share, before the nodes are built."""
 
     @abstractmethod

@@ -18,9 +18,9 @@ from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.sans_io.recording import inbox_for
 from quorker_sim.core_engine.oracles.prompt_sessions import WatchedSession
 from quorker_sim.oracles.replies import Answer, CheckedSession
+from quorker_sim.sans_io.recording import inbox_for
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.stories.names import later_name
 from quorker_sim.world.clock import NodeClock

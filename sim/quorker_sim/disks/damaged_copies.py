@@ -17,8 +17,8 @@ from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.identity import IDENT, decode_identity
 from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import ConfigurationError
-from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.file_disk import REDUNDANT, FileDisk
+from quorker_sim.world.crash_states import Image
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

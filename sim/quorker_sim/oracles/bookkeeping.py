@@ -15,8 +15,8 @@ from quorker_core.jobs.records.table import Weights
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
-from quorker_sim.stories.events import LOG
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.violation import Violation
 
 LOOK_AHEAD_EVERY: Final = 8  # `check_deadline` checks future deadlines once in this many log entries

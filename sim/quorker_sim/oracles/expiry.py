@@ -12,10 +12,10 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.store import JobStore
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.oracles.model.eviction import all_held
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.stories.events import LOG
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import About, Violation
 

@@ -96,7 +96,7 @@ class Pace:
         return self.interval_ms + self.heartbeat_ms + ROUNDING_MS
 
 
-def slowest_ppm(case: Case) -> int:
+def slowest_ppm(case: Case[WithClients]) -> int:
     """Return how much too slow the monotonic clock of any member of this run ever is, at most."""
     return -min(rates_ppm(case))
 
@@ -250,7 +250,7 @@ NOT_APPLIED: Final = frozenset(
 )
 
 
-def fastest_ppm(case: Case) -> int:
+def fastest_ppm(case: Case[WithClients]) -> int:
     """Return how much too fast the monotonic clock of any member of this run ever is, at most."""
     return max(rates_ppm(case))
 

@@ -30,8 +30,8 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
     VoteResponse,
 )
-from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.cluster.stories.words import format_configuration, format_message
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.violation import About, Violation
 

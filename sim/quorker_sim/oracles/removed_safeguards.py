@@ -13,8 +13,8 @@ from quorker_core.jobs.records.level import Level
 from quorker_core.member.log_time import LogClock
 from quorker_core.packing import packb, unpackb
 from quorker_core.session import ClientSession
-from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 
 RAFT_CONFIG: Final = "quorker_transport.member.start.RaftConfig"
 WRITE: Final = "quorker_transport.member.log_writer.LogWriter.write"

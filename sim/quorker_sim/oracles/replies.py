@@ -18,8 +18,8 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.packing import Decoded, new_packer
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
-from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.cluster.stories.words import format_result
+from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.world.violation import Violation, call_of
 
 WRONG: Final = "answers have a place [C1]"

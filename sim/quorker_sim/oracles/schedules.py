@@ -48,10 +48,10 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cluster.cases.promised_times import LATE_SECONDS
-from quorker_sim.oracles.model.differences import deadline_words
-from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
 from quorker_sim.cluster.stories.facts import CALL_HEADER
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.oracles.model.differences import deadline_words
+from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.phrases import format_duration, listed
 from quorker_sim.world.randomness import MILLION

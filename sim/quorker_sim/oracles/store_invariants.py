@@ -25,8 +25,8 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
-from quorker_sim.stories.events import LOG
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.violation import Violation, error_words
 
 WALL_FOLLOWS: Final = 4  # the first format level at which the wall time of a store may go back

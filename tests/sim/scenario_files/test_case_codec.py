@@ -3,7 +3,7 @@
 import base64
 import types
 import zlib
-from dataclasses import is_dataclass, replace
+from dataclasses import is_dataclass
 from enum import Enum
 from pathlib import Path
 from types import SimpleNamespace
@@ -42,6 +42,7 @@ from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.replay_tokens import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.process_ids import ProcessId
+from tests.support.changed_cases import changed
 
 
 def made_of(cls: type[Any]) -> st.SearchStrategy[Any]:
@@ -173,8 +174,7 @@ def test_damaged_replay_token_is_refused(token: str) -> None:
 
 def test_replay_token_of_an_invalid_case_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"token.voters: 99 must be from 1 to 16"):
-        case = expand(1)
-        case_of(token_of(case.with_subject(replace(case.subject, voters=99))))
+        case_of(token_of(changed(expand(1), voters=99)))
 
 
 def test_count_of_voters_is_a_plain_number_without_a_unit() -> None:

@@ -20,6 +20,7 @@ from quorker_sim.cases.units import Table, duration_text, is_list
 from quorker_sim.cluster.cases.coverage import NOTED
 from quorker_sim.cluster.cases.deployments.values import advice
 from quorker_sim.cluster.cases.deployments.vocabulary import CLUSTER, SEARCH_SETTINGS
+from quorker_sim.cluster.cases.operations import patience_of
 from quorker_sim.cluster.cases.oracle_names import ORACLES
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.cluster.cases.variants import changes_versions

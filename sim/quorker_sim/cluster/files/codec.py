@@ -13,7 +13,7 @@ from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cases.units import WHOLE, Table
 from quorker_sim.cluster.cases.knobs import JobsKnobs, StoreKnobs
 from quorker_sim.cluster.cases.numbered_ops import FORMER_KEYS, op_from_number
-from quorker_sim.cluster.cases.operations import IN_DEPLOYMENTS, Op, OpKind, op_with
+from quorker_sim.cluster.cases.operations import IN_DEPLOYMENTS, RECORDS, Op, OpKind, op_with
 from quorker_sim.scenario_files.case_codec import READABLE, Codec, FieldSpec, read_number, slots_of, values_of
 
 OF_DEPLOYMENTS: Final = {

@@ -61,8 +61,8 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
         *OF_REAL_PROCESSES,
     ),
 }
-"""Lists, by section, the settings that the stack engine takes from the case. For all other settings,
-real processes use their own values."""
+"""Lists, by section, the settings that the stack engine takes from the case. For all other
+settings, real processes use their own values."""
 
 
 def problems(keys: CaseKeys) -> Iterator[str]:

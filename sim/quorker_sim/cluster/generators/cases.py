@@ -222,7 +222,7 @@ def _churn(draw: Stream, profile: Profile, case: Case) -> list[Op]:
     ]
 
 
-def _of_members(draw: Stream, profile: Profile, case: Case) -> list[Op]:
+def _of_members(draw: Stream, profile: Profile, case: Case[BareRaft]) -> list[Op]:
     reads_ppm = draw.choice((0, 100_000, 300_000, 600_000))
     ops: list[Op] = []
     for _ in range(draw.between(profile.ops_max // 4, profile.ops_max)):

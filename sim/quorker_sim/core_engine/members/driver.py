@@ -110,7 +110,7 @@ class SimMember(ABC):
     def forget(self) -> None:
         """Drop everything that the crashed process held in memory."""
 
-    # These are called for every event, so a subclass may assign its core's methods to them directly.
+    # These are called for every event, so a subclass may assign its core's methods to them.
     drain: Callable[[], Sequence[object]]  # the effects to perform now
     deadline: Callable[[], int | None]  # when `tick_core` has something to do, in the node's milliseconds
     observe_core: Callable[[int], None]

@@ -32,7 +32,7 @@ from quorker_sim.cases.faults import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.cluster.stories.words import Forwarded
-from quorker_sim.core_engine.members.driver import SimMember, Performers
+from quorker_sim.core_engine.members.driver import Performers, SimMember
 from quorker_sim.core_engine.members.membership import address_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection

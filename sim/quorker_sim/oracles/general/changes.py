@@ -9,10 +9,10 @@ from quorker_core.jobs.history.commands import RecallJobs
 from quorker_core.jobs.options.enqueue import reserve
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.general.copies import first_difference
 from quorker_sim.stories.events import LOG
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 WATCHED_EVERY: Final = 3  # Refusals are checked for one of this many commands, because snapshots are slow.

@@ -47,10 +47,10 @@ from quorker_core.jobs.storage_api.notes import API_GUESS_ROW
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
+from quorker_sim.cluster.stories.words import format_record, jobs_in
 from quorker_sim.oracles.general.job_groups import JobGroups
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.stories.events import LOG
-from quorker_sim.cluster.stories.words import format_record, jobs_in
 from quorker_sim.world.violation import Violation
 
 # ---------------------------------------------------------------------- loaded from a snapshot

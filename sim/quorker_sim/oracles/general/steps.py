@@ -18,8 +18,8 @@ from quorker_core.jobs.steps.table import DurableJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import RECEIVE_AGAIN, UNDO, branch_of
-from quorker_sim.oracles.general.calls import Accepted, enqueued_by
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.oracles.general.calls import Accepted, enqueued_by
 from quorker_sim.world.violation import Violation
 
 RECORDED: Final = "recorded steps stay [W1]"

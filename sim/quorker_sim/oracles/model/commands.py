@@ -12,6 +12,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.packing import Decoded
+from quorker_sim.cluster.stories.words import format_record, format_result
 from quorker_sim.oracles.model import job_logs, tenants
 from quorker_sim.oracles.model.batches import (
     finish_creating,
@@ -58,7 +59,6 @@ from quorker_sim.oracles.model.recurring import ModelRecurring
 from quorker_sim.oracles.model.state import ModelBatch, ModelJob, ModelLock, ModelSession, ModelState
 from quorker_sim.oracles.model.storage_api import STORAGE_CALLS, perform_call
 from quorker_sim.stories.events import LOG
-from quorker_sim.cluster.stories.words import format_record, format_result
 from quorker_sim.world.violation import About, Violation, call_of
 
 ANY_ANSWER: Final = "witness [C1]"

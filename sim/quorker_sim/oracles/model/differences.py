@@ -6,8 +6,8 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.packing import Decoded
-from quorker_sim.oracles.model.state import ModelState
 from quorker_sim.cluster.stories.words import format_record, format_result
+from quorker_sim.oracles.model.state import ModelState
 from quorker_sim.world.phrases import counted, format_duration, listed
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import About, call_of

@@ -27,6 +27,7 @@ from quorker_core.jobs.records.finished import NEVER_LT
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.oracles.model import job_logs
 from quorker_sim.oracles.model.commands import ANY_ANSWER, ModelCommands
 from quorker_sim.oracles.model.differences import (
@@ -43,7 +44,6 @@ from quorker_sim.oracles.model.eviction import begin_evicting, check_no_more_evi
 from quorker_sim.oracles.model.limits import holders_of, open_keys
 from quorker_sim.oracles.model.recurring import actual_rows
 from quorker_sim.oracles.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
-from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.violation import About, Violation
 

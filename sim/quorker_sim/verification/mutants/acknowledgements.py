@@ -11,7 +11,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.knobs import StoreKnobs
 from quorker_sim.cluster.cases.operations import Move, UseOp
-from quorker_sim.cluster.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import BuiltInApp, StoreAlone
 from quorker_sim.oracles.general.results import KEPT
 from quorker_sim.oracles.general.steps import RECEIVED
 from quorker_sim.verification.mutants.application import of_enqueues
@@ -19,14 +19,14 @@ from quorker_sim.verification.mutants.mutant import always, bug, instead
 from quorker_sim.world.randomness import Stream
 
 
-def results_and_backlog(seed: int) -> Case:
+def results_and_backlog(seed: int) -> Case[BuiltInApp]:
     """Return a case in which results and waiting jobs compete for a small store."""
     draw = Stream(seed, "results and backlog")
     moves = tuple(Move(name, draw.below(DRAW_MAX)) for name in ("backlog", "work") * 10)
     return Case(StoreAlone(store=StoreKnobs(NEWEST, model=False), moves=moves), seed)
 
 
-def unfit_signals(seed: int) -> Case:
+def unfit_signals(seed: int) -> Case[BuiltInApp]:
     """Return a case without faults whose durable jobs get signals of the wrong type."""
     case = of_enqueues(seed)
     return case.with_subject(

@@ -50,27 +50,27 @@ KEPT: Final = "finished jobs are kept [D6]"
 MISREAD: Final = (KEPT, "readers get what was stored", LOST)
 
 
-def of_history(seed: int) -> Case:
+def of_history(seed: int) -> Case[BuiltInApp]:
     return expand_plain(seed, HISTORY)
 
 
-def of_workflows(seed: int) -> Case:
+def of_workflows(seed: int) -> Case[BuiltInApp]:
     return expand_plain(seed, WORKFLOWS)
 
 
-def of_product(seed: int) -> Case:
+def of_product(seed: int) -> Case[BuiltInApp]:
     return expand_plain(seed, PRODUCT)
 
 
-def with_bodies(seed: int) -> Case:
+def with_bodies(seed: int) -> Case[BuiltInApp]:
     return expand_plain(seed, STEPS)
 
 
-def of_api(seed: int) -> Case:
+def of_api(seed: int) -> Case[BuiltInApp]:
     return expand_plain(seed, API)
 
 
-def of_enqueues(seed: int) -> Case:
+def of_enqueues(seed: int) -> Case[BuiltInApp]:
     """Return a case without faults in which an App only enqueues. Some of its jobs wait for a
     child, which is rare in the profiles."""
     ops = tuple(UseOp((1_100 + 60 * at) * MS, 1, action="enqueue", draw=at) for at in range(12))
@@ -78,7 +78,7 @@ def of_enqueues(seed: int) -> Case:
     return Case(BuiltInApp(voters=1, ops=ops, jobs=jobs), seed, chaos_ns=2_000 * MS, calm_ns=30_000 * MS)
 
 
-def of_bodies(seed: int) -> Case:
+def of_bodies(seed: int) -> Case[BuiltInApp]:
     """Return a case like `of_enqueues`, with durable jobs that get signals and cancels."""
     case = of_enqueues(seed)
     return case.with_subject(
@@ -259,7 +259,7 @@ OF_THE_APP: Final = (
 durable: Final = store_alone("steps")
 
 
-def durable_clients(seed: int) -> Case:
+def durable_clients(seed: int) -> Case[BuiltInApp]:
     """Return a case whose clients send series of signals, and cancel, delete or requeue their jobs
     at the worst moments. The store's fuzzer does that too rarely."""
     return Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=8)), seed=seed)

@@ -30,10 +30,10 @@ from quorker_core.wire.raft_codec import RaftEncoder
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.sans_io.links import LinkConnection, Network
 from quorker_sim.core_engine.oracles.prompt_members import ANSWERS as AT_ONCE
 from quorker_sim.core_engine.session_client import SessionClient
 from quorker_sim.oracles.removed_safeguards import send_as_new, stamp_with_wall_time
+from quorker_sim.sans_io.links import LinkConnection, Network
 from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.mutant import (
     DIFFERENT,

@@ -12,8 +12,8 @@ from quorker.errors import LockLost, LockTimeout
 from quorker.locks import HeldLock, Lock
 from quorker_core.errors import InvalidInput, OperationError
 from quorker_core.jobs.commands.catalogue import ReleaseLock
-from quorker_sim.stack_engine.threads import call_in_loop, run_in_thread
 from quorker_sim.cluster.stories.holders import lock_on
+from quorker_sim.stack_engine.threads import call_in_loop, run_in_thread
 from quorker_sim.workloads.an_app.calls import written
 from quorker_sim.workloads.an_app.program import Planned, Program
 from quorker_sim.workloads.an_app.timeline import AS_ASKED, TOLD_OF_LOSS, must_raise, require

@@ -7,8 +7,8 @@ from dataclasses import replace
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
-from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.run_settings import RunSettings
+from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.workloads.an_app.workload import open_workload
 from quorker_sim.workloads.jobs_on_stack.run import JobsRun
 

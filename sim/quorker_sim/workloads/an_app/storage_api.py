@@ -11,8 +11,8 @@ from quorker.admin.reads import run
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import RequeueFetched
 from quorker_sim.cluster.cases.lease_situations import FETCH_EVENTS
-from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.cluster.stories.holders import fetch_of, lock_on
+from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.workloads.an_app.program import Planned, Program
 from quorker_sim.workloads.an_app.timeline import TOLD_OF_LOSS, must_raise, require
 from quorker_sim.world.phrases import listed

@@ -22,7 +22,7 @@ from quorker_core.raft.effects import (
 )
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.faults import AFTER_APPLY, BEFORE_APPLY, Point
-from quorker_sim.core_engine.members.driver import SimMember, Performers
+from quorker_sim.core_engine.members.driver import Performers, SimMember
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.raft_checks import next_state

@@ -13,6 +13,7 @@ from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_core.timing import UNKNOWN
 from quorker_core.wire.records import session_of
+from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
@@ -22,7 +23,6 @@ from quorker_sim.oracles.lease_times import WatchedLeader
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.trace import What
-from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream

@@ -1,7 +1,7 @@
 """Lowers the fixed caps of the job store, which a short run would never reach.
 
-Unlike the constants in `cluster/cases/sizes.py`, these caps decide replies. So they are not lowered in runs
-with the reference model, or in logs that released versions replay.
+Unlike the constants in `cluster/cases/sizes.py`, these caps decide replies. So they are not
+lowered in runs with the reference model, or in logs that released versions replay.
 """
 
 import sys

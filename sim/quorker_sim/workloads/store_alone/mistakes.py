@@ -8,10 +8,10 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.kernel.snapshot import FOOTER_BYTES, BadSnapshot
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, packb
-from quorker_sim.cluster.cases.store_moves import COMMANDS
 from quorker_sim.cases.units import is_list
-from quorker_sim.stories.events import LOG
+from quorker_sim.cluster.cases.store_moves import COMMANDS
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.stories.events import LOG
 from quorker_sim.workloads.store_alone.commands import DrawnCommands
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

@@ -441,7 +441,8 @@ class _Trial:
         self._use(at + 20, "lend", RIVAL)
 
     def _lock(self) -> None:
-        """Each client waits for a lock of the other. The rival's is released during the disruption."""
+        """Each client waits for a lock of the other. The rival's is released during the
+        disruption."""
         if self._disruption is Disruption.NO_WORKER:  # One session has only a lock, the other only a ticket.
             self._set(endless_ppm=MILLION)
             self._use(-150, "session-lock")
@@ -499,8 +500,8 @@ class _Trial:
         return self._case.subject.jobs
 
     def _in_flight(self) -> int:
-        """Return the time for a call whose answer meets the disruption. With an App, a fault waits for
-        the command of an action that has its time."""
+        """Return the time for a call whose answer meets the disruption. With an App, a fault waits
+        for the command of an action that has its time."""
         return (
             0
             if self._has_app and self._disruption not in (Disruption.SHUT_DOWN, Disruption.NO_WORKER)

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, cast
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.units import Table
 from quorker_sim.cluster.cases.deployments.values import Values, table_at
 from quorker_sim.cluster.cases.deployments.vocabulary import OP_KEYS, RULE_SETTINGS
-from quorker_sim.cases.units import Table
 
 NOUNS: Final = ("tenant", "limit")
 

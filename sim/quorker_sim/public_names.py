@@ -12,8 +12,7 @@ lazy from quorker_sim.programs.databases.postgres.host import Postgres
 lazy from quorker_sim.programs.databases.redis.host import Redis
 lazy from quorker_sim.programs.programs import Programs
 lazy from quorker_sim.races.races import Races
-lazy from quorker_sim.races.report import RaceReport
-lazy from quorker_sim.races.search import RaceSearch
+lazy from quorker_sim.races.search import RaceReport, RaceSearch
 lazy from quorker_sim.scenario_files.changed_course import CourseChanged
 lazy from quorker_sim.simulation.run import SimulationRun
 lazy from quorker_sim.simulation.search import Search

@@ -27,7 +27,6 @@ from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.core_engine.report import report_of
 from quorker_sim.harness.by_reference import report_of_simulation
 from quorker_sim.runner.watchdog import Watchdog, guarded_report
-from quorker_sim.stack_engine.report import report_of_real
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.bare_raft.run import Cluster
@@ -114,7 +113,7 @@ def _report(
         trace.on_checkpoint = lambda: on_progress(watchdog.clock())
     if real := build_stack(case, trace):
         watchdog.clock = real.world.run_ns
-        return report_of_real(real)
+        return real.report()
     if isinstance(case.subject, StoreAlone):
         from quorker_sim.workloads.store_alone.report import report_of_store
 

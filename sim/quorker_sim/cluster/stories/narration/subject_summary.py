@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import RaftKnobs, SizeKnobs
+from quorker_sim.cluster.cases.operations import CounterOp, IncrementOp
 from quorker_sim.cluster.cases.subjects import (
     Deployment,
     JobsOnStack,
@@ -45,7 +46,9 @@ def summary_of(case: Case) -> SubjectSummary:
         election_ms=subject.election_timeout_ms,
         has_timing=bool(subject.timing),
         homes=tuple(subject.processes_of_clients),
-        counters=frozenset(filter(None, (getattr(op, "counter", "") for op in subject.ops))),
+        counters=frozenset(
+            op.counter for op in subject.ops if isinstance(op, CounterOp | IncrementOp) and op.counter
+        ),
         workers=subject.clients,
         lease_ms=subject.jobs.ttl_ms if isinstance(subject, WithClients) else 0,
         has_production_code=isinstance(subject, OnStack),

@@ -41,7 +41,7 @@ BuildStack: TypeAlias = Callable[[StackWorld, JobsKnobs], Stack]
 
 
 class StackRun(ABC):
-    """Runs one case on the stack engine. Call `report` or `run` once. `world` then has the verdict."""
+    """Runs one case on the stack engine. Call `report` or `run` only once."""
 
     def __init__(
         self,

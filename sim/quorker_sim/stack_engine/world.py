@@ -93,7 +93,7 @@ class StackWorld:
         does not hold. It prints "{what}, because {because}." Only the first reason for each `what`
         is kept, and it may have tagged names.
 
-            world.leave_unchecked("T3 (holders never overlap)", "the clock of a worker is 20 % slow")
+            world.leave_unchecked("T3 (holders never overlap)", "a worker has a slow clock")
         """
         self.unchecked.setdefault(what, because)
 

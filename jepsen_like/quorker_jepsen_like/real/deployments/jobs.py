@@ -72,7 +72,7 @@ class JobOrders:
         (self.folder / "case").write_bytes(pickle.dumps(without_ops))
 
     def read_case(self) -> Case[Deployment]:
-        case: Case = pickle.loads((self.folder / "case").read_bytes())  # noqa: S301  # The runner wrote it.
+        case: Case = pickle.loads((self.folder / "case").read_bytes())  # The runner wrote it.
         return case.of(Deployment)
 
     def install(self, process: str, app: str) -> None:

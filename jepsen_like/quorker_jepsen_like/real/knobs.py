@@ -5,6 +5,12 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
 from quorker_sim.cluster.cases.subjects import Members, OnStack, WithClients
 
 
+def with_members(case: Case) -> Case[Members]:
+    """Return a case that `require_possible` has accepted, and that therefore has members."""
+    assert isinstance(case.subject, Members), case.subject
+    return case.with_subject(case.subject)
+
+
 def jobs_of(case: Case[Members]) -> JobsKnobs | None:
     """Return the table `[jobs]`, or None for Raft without a job store."""
     return case.subject.jobs if isinstance(case.subject, WithClients) else None

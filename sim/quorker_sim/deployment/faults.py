@@ -23,6 +23,7 @@ from quorker_sim.cluster.cases.deployments.faults import (
     links_of,
 )
 from quorker_sim.cluster.cases.deployments.safeguards import BOUNDED_DRIFT, DRIFT_MAX_PPM
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.disks.damage import LOG, rot
 from quorker_sim.stack_engine.faults import Strike
@@ -46,6 +47,7 @@ class PlannedFault(Strike):
 
     def __init__(self, stack: Stack, fault: Fault, on_new_cluster: Callable[[ProcessId], None]) -> None:
         super().__init__(stack, fault)
+        self._case = stack.world.case.of(Deployment)
         self._on_new_cluster = on_new_cluster
         self.fault = fault
         self.struck: list[ProcessId] = []
@@ -61,7 +63,7 @@ class PlannedFault(Strike):
         fault = self.fault
         self._length_ns = length_ns
         await trio.sleep_until((world.origin_ns + fault.at_ns) / SECOND)
-        is_optional = has_other_targets(fault, world.case, self._stack.exists)
+        is_optional = has_other_targets(fault, self._case, self._stack.exists)
         if is_optional:
             world.begun.add(position)
         tears = fault.kind is K.POWER_CUT and fault.amount == TORN
@@ -85,7 +87,7 @@ class PlannedFault(Strike):
         self.later = self._future_members()
         if fault.others and fault.kind is not K.POWER_CUT and not links_of(fault, self.struck):
             self.struck = []  # The target has turned out to be the only process on the other side.
-        start, details = describe_deployment_fault(self._rest(), self.struck, self.later, world.case)
+        start, details = describe_deployment_fault(self._rest(), self.struck, self.later, self._case)
         if not self.struck:
             world.tell(NEMESIS, EventKind.FAULT, start, missed=1, **details | {"for_ns": 0})
             return
@@ -150,7 +152,7 @@ class PlannedFault(Strike):
 
     def _future_members(self) -> list[ProcessId]:
         joined = self._stack.joined
-        return [name for name in later_members(self.fault, self._world.case) if not joined[name].is_set()]
+        return [name for name in later_members(self.fault, self._case) if not joined[name].is_set()]
 
     async def _wait_for_a_member(self) -> None:
         """If the fault has no target yet, wait until the first one joins."""
@@ -291,7 +293,7 @@ class PlannedFault(Strike):
         await self._cut(links_of(self.fault, self.struck))
 
     async def slow_pair(self) -> None:
-        seconds = delay_ns(self.fault, self._world.case) / SECOND
+        seconds = delay_ns(self.fault, self._case) / SECOND
         delays = self._world.delays
 
         def add(change: float) -> None:

@@ -31,6 +31,7 @@ from quorker_sim.cluster.cases.deployments.faults import RETRIES_AWAITED_MS, pla
 from quorker_sim.cluster.cases.deployments.rules import Rule
 from quorker_sim.cluster.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.cluster.cases.operations import Op, RuleOp, TaskOp
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.cluster.stories.facts import facts_of
 from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, Version, WorkerCrash
 from quorker_sim.deployment.handles import NO_HANDLE, Enqueued, Handles, command_of, needed_by
@@ -219,7 +220,7 @@ class ScenarioWorkload(CommandWorkload):
         self.refusal: AppRefused | None = None
         self._stack = stack
         self._world = stack.world
-        self._planned_ms = planned_ns(self._case) // MS
+        self._planned_ms = planned_ns(self._case.of(Deployment)) // MS
         self._waiting: dict[trio.CancelScope, Op] = {}  # the calls that need the answer to an earlier one
 
     @property

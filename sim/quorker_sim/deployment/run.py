@@ -185,7 +185,7 @@ class DeploymentRun(PhasedRun):
         if self._knobs.until_ms:
             await trio.sleep_until((world.origin_ns + self._knobs.until_ms * MS) / SECOND)
             return "the story ends, as `until` says"
-        await trio.sleep_until((world.origin_ns + planned_ns(world.case)) / SECOND + POLL_SECONDS)
+        await trio.sleep_until((world.origin_ns + planned_ns(self._case)) / SECOND + POLL_SECONDS)
         ending = Ending(self.stack, self._clients, self._operator)
         while not (words := self._verdict(ending)):  # noqa: ASYNC110  # It has no event.
             await trio.sleep(POLL_SECONDS)

@@ -10,7 +10,7 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.subjects import SimulationOnStack
-from quorker_sim.cluster.cases.variants import OF_VERSIONS, turned_into
+from quorker_sim.cluster.cases.variants import turned_into
 from quorker_sim.cluster.generators.cases import Profile, stack_case
 from quorker_sim.cluster.generators.on_stack import (
     APP_FAULTS,
@@ -23,7 +23,7 @@ from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.world.randomness import Stream
 
 FAULTS_MAX: Final = 7
-DRAWN_ON_STACK: Final = tuple(kind for kind in (*FAULTS, *AROUND_CLIENTS) if kind not in OF_VERSIONS)
+DRAWN_ON_STACK: Final = (*FAULTS, *AROUND_CLIENTS)
 """Lists the kinds of faults that Hypothesis draws beside an App."""
 
 

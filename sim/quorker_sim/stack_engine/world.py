@@ -5,7 +5,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -21,10 +21,18 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation, violation_of
-from quorker_transport.machine import Devices
 
 SECRET: Final = b"the secret of every simulated cluster"
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
+
+
+class Frozen(Protocol):
+    """Describes a process whose tasks must not run."""
+
+    name: ProcessId
+    is_syncing: bool
+
+    def resume(self) -> None: ...
 
 
 class StackWorld:
@@ -48,7 +56,7 @@ class StackWorld:
         self.losses: dict[Link, list[float]] = {}  # the share of packets that each fault loses
         self.before_sync: list[Callable[[Any], None]] = []  # Each gets the member's process.
         self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
-        self.frozen: set[Devices] = set()  # the processes whose tasks must not run
+        self.frozen: set[Frozen] = set()
         self.struck: set[ProcessId] = set()  # the computers that faults have harmed
         self.begun: set[int | None] = set()  # the positions of the faults that found a target
         self.overlaps = Overlaps(case.subject.overlapping)

@@ -197,7 +197,7 @@ def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison
 
 
 def _compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
-    tolerance = Tolerance.of(simulated.case)
+    tolerance = Tolerance.of(simulated.case.of(Deployment))
     own = simulated.case.seed
     predicted = _until_real_end(scenario, simulated, real)
     rows = [*findings(predicted, real, tolerance)]

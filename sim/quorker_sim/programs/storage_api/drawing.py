@@ -9,7 +9,7 @@ from typing import Final
 
 from quorker_sim.cases.case import UsersCase, with_plan
 from quorker_sim.cases.faults import Fault, FaultKind, Step, Target
-from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.step_drawing import request_times
 from quorker_sim.programs.faults.gentle_seeds import Mix, mix_of
 from quorker_sim.world.randomness import Stream
@@ -41,7 +41,7 @@ def with_call_faults(case: UsersCase, kinds: Sequence[FaultKind] | None) -> User
 
 
 def _pause(draw: Stream, case: UsersCase, at_ns: int) -> Fault:
-    ttl_ms = case.of(WithClients).subject.jobs.ttl_ms
+    ttl_ms = case.of(SimulationOnStack).subject.jobs.ttl_ms
     for_ns = draw.between(ttl_ms * 3 // 2, ttl_ms * 3) * MS
     nth = draw.between(1, BEFORE_WORK_MAX)
     return Fault(at_ns, K.PAUSE, for_ns, Target.ALL, step=Step.AFTER_CALL, nth=nth)

@@ -71,7 +71,7 @@ def later_members(fault: Fault, case: Case[Deployment]) -> list[ProcessId]:
     return [name for at_ns, name in added if at_ns < fault.at_ns + fault.for_ns and name in fault.group]
 
 
-def later_workers(case: Case[Deployment]) -> dict[ProcessId, int]:
+def later_workers(case: Case) -> dict[ProcessId, int]:
     """Return when each worker of `add-worker` starts."""
     return {name: fault.at_ns for fault in case.plan if fault.kind is F.ADD_WORKER for name in fault.group}
 

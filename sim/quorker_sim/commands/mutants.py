@@ -10,13 +10,12 @@ from quorker.cli.output import Format, print_json
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.report import breach_words
+from quorker_sim.cases.report import breach_words, is_own_failure
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.replay import (
     Judged,
     Output,
     document_of,
-    is_own_failure,
     note_course,
     print_documents,
     replay_hint,

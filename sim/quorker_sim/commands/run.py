@@ -12,6 +12,7 @@ from typing import Annotated
 from quorker.cli.values import option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.cases.report import is_own_failure
 from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cluster.files.doubtful_cases import warn_of_stand_ins
@@ -23,7 +24,6 @@ from quorker_sim.commands.replay import (
     Output,
     Trace,
     exit_code_of,
-    is_own_failure,
     note_course,
     print_counts,
     print_documents,

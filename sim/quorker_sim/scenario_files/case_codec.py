@@ -128,7 +128,8 @@ class Codec:
         return values
 
     def _written_slots(self, item: object, form: bool) -> list[FieldSpec]:
-        return [slot for slot in slots_of(type(item), form) if getattr(item, slot.attribute) != slot.default]
+        cls: TypeHint = type(item)
+        return [slot for slot in slots_of(cls, form) if getattr(item, slot.attribute) != slot.default]
 
     def _allowed_slots(self, cls: type, given: Table, form: bool) -> Sequence[FieldSpec]:
         return slots_of(cls, form)

@@ -148,7 +148,7 @@ class Reductions:
             nodes=case.subject.node_count,
             clients=case.subject.clients,
             unusual_settings=len(settings) + sum(clock != ClockKnobs() for clock in case.clocks),
-            durations=sum(_weight(each.for_ns) for each in (*case.plan, *case.traps)),
+            durations=sum(_weight(each.for_ns) for each in _planned(case)),
             steps=sum(trap.nth for trap in case.traps) + sum(fault.nth - 1 for fault in case.plan),
             amounts=sum(abs(fault.amount).bit_length() for fault in case.plan),
             distance_of_settings=sum(abs(each).bit_length() for each in distances),
@@ -160,8 +160,12 @@ class Reductions:
         return line_about(case, operations=0)
 
 
+def _planned(case: Case) -> list[Fault | Trap]:
+    return [*case.plan, *case.traps]
+
+
 def line_about(case: Case, operations: int) -> str:
-    words = [*map(_description, (*case.plan, *case.traps))]
+    words = [*map(_description, _planned(case))]
     steps = list[str]()
     if isinstance(case.subject, UsersSimulation):
         words += network_flaws(case.network)

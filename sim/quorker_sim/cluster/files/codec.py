@@ -29,7 +29,11 @@ OF_DEPLOYMENTS: Final = {
 @cache
 def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[FieldSpec, ...]:
     """Return the options that a file may give to operations of this kind."""
-    return slots_of(IN_DEPLOYMENTS[kind], form)[len(slots_of(Op)) :]
+    return _options_of(IN_DEPLOYMENTS[kind], form)
+
+
+def _options_of(record: type, form: bool) -> tuple[FieldSpec, ...]:
+    return slots_of(record, form)[len(slots_of(Op)) :]
 
 
 def slots_of_all_ops(form: bool = READABLE) -> list[FieldSpec]:
@@ -42,8 +46,7 @@ def slots_of_all_ops(form: bool = READABLE) -> list[FieldSpec]:
 
 def changed_options(op: Op, form: bool = READABLE) -> list[FieldSpec]:
     """Return the options of an operation whose values are not the defaults."""
-    options = slots_of(type(op), form)[len(slots_of(Op)) :]
-    return [slot for slot in options if getattr(op, slot.attribute) != slot.default]
+    return [slot for slot in _options_of(type(op), form) if getattr(op, slot.attribute) != slot.default]
 
 
 class ClusterCodec(Codec):

@@ -13,6 +13,7 @@ from quorker_sim.cases.units import Table, duration_text
 from quorker_sim.cluster.cases.long_work import waiting_ns
 from quorker_sim.cluster.cases.operations import Op, OpKind, ProposeOp, PullOp, RecurOp, SendOp
 from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
+from quorker_sim.cluster.cases.subjects import JobsOnStack, Members
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.scenario_files.case_codec import slots_of
@@ -76,7 +77,7 @@ def fitting_budget(keys: CaseKeys) -> int:
     """Return an `events_max` that suits the length and the operations of a scenario."""
     if keys.simulation:  # Its budget is renewed as time passes.
         return keys.events_max
-    length_ns = keys.chaos_ns + waiting_ns(keys.case)
+    length_ns = keys.chaos_ns + (0 if keys.store else waiting_ns(keys.case.of(Members)))
     requests = sum(_requests_of(op, keys.chaos_ns) for op in keys.ops)
     each = (
         EVENTS_PER_SECOND * length_ns // SECOND
@@ -100,10 +101,11 @@ def doubts_of_timing(keys: CaseKeys, written: Container[str]) -> Iterator[str]:
         return
     kinds = {fault.kind for fault in keys.plan}
     jobs = keys.jobs
-    if "disk.median" in written and 0 < keys.disk.median_ns < blocking_sync_ns(keys.case):
+    sync_ns = blocking_sync_ns(keys.case.of(JobsOnStack))
+    if "disk.median" in written and 0 < keys.disk.median_ns < sync_ns:
         yield (
             "real: the real stack syncs its log in no time if `disk.median` is below "
-            f"{duration_text(blocking_sync_ns(keys.case))}; to measure such a fast disk, leave `real` out"
+            f"{duration_text(sync_ns)}; to measure such a fast disk, leave `real` out"
         )
     stops = (jobs.colocated and kinds & {K.STOP, K.UPGRADE, K.DOWNGRADE}) or any(
         op.kind is OpKind.CLOSE for op in keys.ops

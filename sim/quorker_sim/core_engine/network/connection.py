@@ -30,11 +30,12 @@ Act: TypeAlias = Callable[..., None]
 class ConnectionWorld(Protocol):
     """Lists what a connection needs of its run."""
 
-    case: Case[OnCore]
     kernel: SimKernel
     trace: Trace
     network: Network
 
+    @property
+    def case(self) -> Case[OnCore]: ...
     def note(self, what: str) -> None: ...
 
 

@@ -19,7 +19,7 @@ from quorker_sim.verification.mutants.mutant import always, bug, instead
 from quorker_sim.world.randomness import Stream
 
 
-def results_and_backlog(seed: int) -> Case[BuiltInApp]:
+def results_and_backlog(seed: int) -> Case[StoreAlone]:
     """Return a case in which results and waiting jobs compete for a small store."""
     draw = Stream(seed, "results and backlog")
     moves = tuple(Move(name, draw.below(DRAW_MAX)) for name in ("backlog", "work") * 10)

@@ -259,7 +259,7 @@ OF_THE_APP: Final = (
 durable: Final = store_alone("steps")
 
 
-def durable_clients(seed: int) -> Case[BuiltInApp]:
+def durable_clients(seed: int) -> Case[JobsOnCore]:
     """Return a case whose clients send series of signals, and cancel, delete or requeue their jobs
     at the worst moments. The store's fuzzer does that too rarely."""
     return Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=8)), seed=seed)

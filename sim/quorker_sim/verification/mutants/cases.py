@@ -25,9 +25,10 @@ from quorker_sim.cluster.cases.operations import (
     Move,
     Op,
     OpKind,
+    PlainOp,
     ProposeOp,
+    RaftOp,
     RecurOp,
-    new_op,
 )
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
 from quorker_sim.cluster.cases.variants import at_level, obstacle, with_ops
@@ -310,11 +311,12 @@ def forwarded_reads(seed: int) -> Case[BareRaft]:
     """Return a case in which followers read and restart within milliseconds, while old answers are
     in flight."""
     draw = Stream(seed, "forwarded reads")
-    ops: list[Op] = []
+    ops: list[RaftOp] = []
     at_ms = 150
     while at_ms < 900:
-        kind = OpKind.READ if draw.chance(600_000) else OpKind.PROPOSE
-        ops.append(new_op(at_ms * MS, kind, draw.between(1, 3)))
+        is_read = draw.chance(600_000)
+        node = draw.between(1, 3)
+        ops.append(PlainOp(at_ms * MS, OpKind.READ, node) if is_read else ProposeOp(at_ms * MS, node))
         at_ms += draw.between(1, 6)
     plan = [
         Fault(draw.between(150, 900) * MS, FaultKind.CRASH, draw.log_uniform(MS, 8 * MS), Target.FOLLOWER, draw.between(1, 3))

@@ -22,6 +22,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import ROUND, Disruption, Held, situation_of
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.oracles.removed_safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
@@ -77,7 +78,7 @@ async def _trust_the_index(client: Argument, seen_index: int) -> int:
     return seen_index
 
 
-def real(seed: int) -> Case:
+def real(seed: int) -> Case[JobsOnStack]:
     return expand_plain(seed, REAL)
 
 

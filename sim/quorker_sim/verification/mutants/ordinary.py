@@ -49,7 +49,9 @@ from quorker_core.session import ClientSession
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import MachineKnobs
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import with_jobs
+from quorker_sim.cluster.generators.cases import jobs_case, raft_case
 from quorker_sim.cluster.generators.clients import after_warm_up
 from quorker_sim.cluster.generators.settings import compared
 from quorker_sim.core_engine.oracles.prompt_members import ANSWERS
@@ -84,22 +86,22 @@ def ordinary(seed: int) -> Case:
     return expand(seed, SHORT)
 
 
-def ordinary_jobs(seed: int) -> Case:
-    return compared(expand(seed, JOBS))
+def ordinary_jobs(seed: int) -> Case[JobsOnCore]:
+    return compared(jobs_case(seed, JOBS))
 
 
-def small_store(seed: int) -> Case:
+def small_store(seed: int) -> Case[JobsOnCore]:
     return with_jobs(ordinary_jobs(seed), max_bytes=8_000)
 
 
-def small_pieces(seed: int) -> Case:
+def small_pieces(seed: int) -> Case[JobsOnCore]:
     """Return a case in which an entry may change only one record. Its byte limit turns off the
     reference model, which would otherwise report the bug before the intended oracle does."""
     return with_jobs(small_store(seed), piece=1)
 
 
 def spoiled_snapshot(seed: int) -> Case:
-    case = expand(seed, FILES_TRIO)
+    case = raft_case(seed, FILES_TRIO)
     spoil = Fault(case.chaos_ns - MS, FaultKind.SPOIL_SNAPSHOT, MS, amount=seed)
     return replace(
         case,

@@ -10,7 +10,7 @@ from quorker_sim.cases.case import Case, by_time
 from quorker_sim.cases.devices import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import RaftKnobs
-from quorker_sim.cluster.cases.operations import MemberOp, OpKind, ProposeOp, SwapOp
+from quorker_sim.cluster.cases.operations import MemberOp, OpKind, ProposeOp, RaftOp, SwapOp
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
@@ -26,7 +26,7 @@ def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: Networ
     So the old and the new voters each have a majority without a common member. There are no other
     operations before the split, so the two sides differ by the change alone.
     """
-    ops = [ProposeOp(at_ns, 1) for at_ns in range(30 * MS, 60 * MS, 5 * MS)]
+    ops: list[RaftOp] = [ProposeOp(at_ns, 1) for at_ns in range(30 * MS, 60 * MS, 5 * MS)]
     ops.append(SwapOp(_CHANGED_NS, 4, replaces=3))
     ops.extend(ProposeOp(at_ns, node) for at_ns in range(130 * MS, 300 * MS, 4 * MS) for node in (1, 2))
     begin = Fault(15 * MS, FaultKind.CAMPAIGN, MS, node=1)

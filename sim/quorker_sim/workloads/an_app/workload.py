@@ -30,6 +30,7 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.operations import Op, UseOp
+from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.stack_engine.app_support import replacements
 from quorker_sim.stack_engine.cancellation import cancellable
@@ -529,7 +530,7 @@ class AppWorkload(StackWorkload):
             return
         for node in nodes:
             histories.check_history(node, ledger.timeline, self._draw)
-        if not world.subject.restores or world.sometimes["final restore"]:
+        if not world.case.of(BuiltInApp).subject.restores or world.sometimes["final restore"]:
             async with (
                 self._connect_for_audit(reader, writes=True) as client,
                 open_program(self._operator.process, client, ledger) as program,
@@ -592,7 +593,9 @@ class AppWorkload(StackWorkload):
 
     async def _sweep(self, program: Program) -> None:
         """Remove the unused large values at once, unless a backup will still need them."""
-        if self._gaps()[0] or (self._world.subject.restores and not self._world.sometimes["final restore"]):
+        if self._gaps()[0] or (
+            self._world.case.of(BuiltInApp).subject.restores and not self._world.sometimes["final restore"]
+        ):
             return
         for _ in range(2):
             await run_async(program.app, sweep(program.app.large_values, 0))

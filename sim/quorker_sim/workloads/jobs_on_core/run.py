@@ -57,9 +57,10 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
 
     def prepare(self) -> None:
         super().prepare()
-        pace = pace_of(self.case.of(JobsOnCore), MAINTENANCE_MS, self.case.subject.raft)
+        case = self.case.of(JobsOnCore)
+        pace = pace_of(case, MAINTENANCE_MS, case.subject.raft)
         lost_max = self.knobs.max_lost_deliveries
-        self.jobs = JobOracles(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
+        self.jobs = JobOracles(self.world.oracles, fastest_ppm(case), pace, lost_max)
         self.jobs.compares_entries = self.knobs.compare_entries
         if self.knobs.max_bytes:
             self.jobs.check_byte_limit()

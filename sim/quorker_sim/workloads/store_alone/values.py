@@ -26,14 +26,14 @@ from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.cases import case
+from quorker_sim.cluster.cases import operations
 from quorker_sim.oracles.schedules import PERIODS_MS
 from quorker_sim.scenario_files.case_codec import TypeHint
 from quorker_sim.workloads.store_alone.declarations import alternatives
 from quorker_sim.world.randomness import Stream, key
 
 DURABLE: Final = "durable"  # the name of a task
-QUEUES: Final = (*case.QUEUES, "third")
+QUEUES: Final = (*operations.QUEUES, "third")
 NAMES: Final = ("a", "a", "b", "c")
 KEYS: Final = ("one", "one", "two")
 TASKS: Final = ("task", "task", "report", DURABLE)

@@ -48,7 +48,7 @@ class _Calls:
 
     def end_block(self) -> None:
         if self._block:
-            last = self.ops[self._block[-1]]
+            last = self.ops[self._block[-1]].of(TaskOp)
             call = TaskCall.of(last.call)._replace(step=ENDS_BLOCK)
             self.ops[self._block[-1]] = replace(last, call=call.encoded())
         self._block = []

@@ -87,7 +87,8 @@ class CaseKeys:
     @classmethod
     def of(cls, case: Case) -> CaseKeys:
         subject = case.subject
-        values: FieldValues = vars(subject) | {name: getattr(case, name) for name in OF_WORLD}
+        values: FieldValues = {"voters": subject.node_count, **vars(subject)}  # A store counts as one.
+        values |= {name: getattr(case, name) for name in OF_WORLD}
         if isinstance(subject, OnStack):
             values |= {"real": True, "application": isinstance(subject, BuiltInApp)}
             values["raft"] = RaftKnobs(values.pop("election_ms") or RaftKnobs().election_ms)

@@ -11,6 +11,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cases.subjects import SimulationOfHosts
+from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.hosts import hosts as on_hosts
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.clock import EPOCH_MS
@@ -179,7 +180,9 @@ def test_only_hosts_take_the_key():
         parse({"monotonic_restarts": True})
     for target in (KeyValue, with_functions({"web": print})):
         with pytest.raises(InvalidInput, match="monotonic_restarts: only a simulation of Hosts"):
-            Simulation(target, Asks).run(changed(CASE, monotonic_restarts=True))
+            Simulation(target, Asks).run(Case(SimulationOnCore(monotonic_restarts=True)))
+        with pytest.raises(InvalidInput, match="hosts: only a simulation of Hosts"):
+            Simulation(target, Asks).run(CASE)
 
 
 @pytest.mark.slow

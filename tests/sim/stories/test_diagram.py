@@ -145,7 +145,7 @@ def test_fault_ends_in_time_in_a_run_that_breaks_a_guarantee() -> None:
     )
     story = Story()
     report = run_case(
-        Case(BareRaft(traps=(Trap(Point.VOTED, 1, 4 * MS),)), 7, plan=plan, events_max=60), story=story
+        Case(BareRaft(), 7, plan=plan, traps=(Trap(Point.VOTED, 1, 4 * MS),), events_max=60), story=story
     )
     assert report.violation is not None
     times = [span.to_ns - span.from_ns for span in spans_named(story, "fault")]

@@ -10,7 +10,7 @@ from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS, PAUSE_ENDED
 from quorker_sim.cases.faults import FaultKind
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES
 from quorker_sim.cluster.cases.long_work import CUT_SHORT
-from quorker_sim.core_engine.network.message_keys import NAMES
+from quorker_sim.cluster.cases.message_keys import NAMES
 
 OF_BARE_MEMBERS: Final = ("ForwardProposal", "ForwardRead", "ReadResponse")
 OF_DAMAGE: Final = ("RejoinRequest", "RejoinResponse")

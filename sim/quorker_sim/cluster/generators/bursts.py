@@ -12,11 +12,11 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, by_time, with_plan
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.message_keys import FILTERED
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, EnqueueOp, LockOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.cluster.cases.variants import at_level
-from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, US
 

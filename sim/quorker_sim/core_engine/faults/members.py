@@ -2,9 +2,9 @@
 
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.message_keys import FILTERED
 from quorker_sim.core_engine.members.driver import SimMember, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.sans_io.faults import End, Strike, missed
 from quorker_sim.sans_io.network_faults import NetworkFaults
 from quorker_sim.sans_io.node_faults import NodeFaults

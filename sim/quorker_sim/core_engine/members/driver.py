@@ -19,9 +19,9 @@ from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta, Vo
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.cases.faults import DURABLE, PERSIST_ISSUED, RELEASED, Point
 from quorker_sim.cluster.cases.knobs import RaftKnobs
+from quorker_sim.cluster.cases.message_keys import name_of
 from quorker_sim.core_engine.members.observer import Observer
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.core_engine.network.message_keys import name_of
 from quorker_sim.disks.record_disk import SimDisk, SnapshotState
 from quorker_sim.sans_io.links import Delivery
 from quorker_sim.sans_io.recording import inbox_for

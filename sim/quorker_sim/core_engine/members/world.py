@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case
+from quorker_sim.cluster.cases.message_keys import kind_of
 from quorker_sim.cluster.cases.subjects import OnCore
 from quorker_sim.cluster.stories.words import format_message, message_details
-from quorker_sim.core_engine.network.message_keys import kind_of
 from quorker_sim.core_engine.network.wire import Wire, size_of
 from quorker_sim.oracles.election_situations import Elections
 from quorker_sim.oracles.raft_checks import Oracles

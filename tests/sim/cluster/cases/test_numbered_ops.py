@@ -10,11 +10,11 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.client_requests.enqueues import POISON
 from quorker_sim.cluster.cases.knobs import JobsKnobs
+from quorker_sim.cluster.cases.message_keys import FILTERED, NAMES, kind_of
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import RECORDS, EnqueueOp, Op, OpKind, TaskOp, new_op
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.files.codec import from_table, to_table
-from quorker_sim.core_engine.network.message_keys import FILTERED, NAMES, kind_of
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import parse

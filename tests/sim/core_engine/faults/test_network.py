@@ -7,10 +7,10 @@ import pytest
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.fault_targets import unseen
 from quorker_sim.cases.faults import Fault, FaultKind, Target
+from quorker_sim.cluster.cases.message_keys import FILTERED
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.cluster.generators.faults import OF_NETWORKS
 from quorker_sim.core_engine.members.driver import leader_of
-from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.sans_io.links import Link
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.bare_raft.node import SimNode

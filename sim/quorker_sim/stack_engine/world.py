@@ -21,12 +21,13 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation, violation_of
+from quorker_transport.machine import Devices
 
 SECRET: Final = b"the secret of every simulated cluster"
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
-class Frozen(Protocol):
+class Frozen(Devices, Protocol):
     """Describes a process whose tasks must not run."""
 
     name: ProcessId

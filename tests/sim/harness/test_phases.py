@@ -298,4 +298,4 @@ def test_shrinker_keeps_the_hosts_of_a_simulation():
             raise AssertionError
 
     simulation = Simulation(TARGETS["hosts"][0], Fails, faults=[])
-    assert shrink(simulation.case(0), lambda case: simulation.run(case).report).case.subject.voters == 3
+    assert shrink(simulation.case(0), lambda case: simulation.run(case).report).case.subject.hosts == 3

@@ -12,7 +12,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, RaftKnobs
-from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles.lease_times import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
 from quorker_sim.oracles.model.state import ModelSession
 from quorker_sim.world.units import MS
@@ -77,7 +77,7 @@ def test_log_time_slower_than_the_slowest_clock_is_rejected(term: int) -> None:
 
 def test_slowest_clock_rate_considers_all_members_and_faults_but_no_clients() -> None:
     clocks = (ClockKnobs(5_000), ClockKnobs(-3_000), ClockKnobs(0), ClockKnobs(-80_000))
-    case = Case(BareRaft(), seed=1, chaos_ns=MS, clocks=clocks)  # the last clock is a client's
+    case = Case(JobsOnCore(), seed=1, chaos_ns=MS, clocks=clocks)  # the last clock is a client's
     assert slowest_ppm(case) == 3_000
     slower = Fault(MS, FaultKind.CLOCK_RATE, 0, amount=-40_000)
     assert slowest_ppm(replace(case, plan=(slower,))) == 40_000

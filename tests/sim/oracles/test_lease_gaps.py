@@ -6,7 +6,7 @@ from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import ClockKnobs
 from quorker_sim.cases.faults import Fault, FaultKind
-from quorker_sim.cluster.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles.lease_times import LeaseGaps, fastest_ppm
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
@@ -72,7 +72,7 @@ def test_fastest_clock_rate_considers_all_members_and_faults_but_no_clients() ->
         ClockKnobs(0),
         ClockKnobs(80_000),
     )  # the last clock is a client's
-    assert fastest_ppm(Case(BareRaft(), seed=1, chaos_ns=MS, clocks=clocks)) == 3_000
+    assert fastest_ppm(Case(JobsOnCore(), seed=1, chaos_ns=MS, clocks=clocks)) == 3_000
     faster = Fault(MS, FaultKind.CLOCK_RATE, 0, amount=40_000)
-    assert fastest_ppm(Case(BareRaft(), seed=1, chaos_ns=MS, clocks=clocks, plan=(faster,))) == 40_000
-    assert fastest_ppm(Case(BareRaft(), seed=1, chaos_ns=MS, clocks=clocks[:1])) == 0
+    assert fastest_ppm(Case(JobsOnCore(), seed=1, chaos_ns=MS, clocks=clocks, plan=(faster,))) == 40_000
+    assert fastest_ppm(Case(JobsOnCore(), seed=1, chaos_ns=MS, clocks=clocks[:1])) == 0

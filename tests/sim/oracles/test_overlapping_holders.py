@@ -5,17 +5,14 @@ from dataclasses import dataclass
 import pytest
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.oracles.raft_checks import Oracles
-from quorker_sim.sans_io.links import Network
-from quorker_sim.sans_io.world import Traps
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import Callback, SimKernel
+from quorker_sim.world.kernel import Callback
 from quorker_sim.world.violation import Violation
 
 
@@ -31,15 +28,7 @@ def nowhere(_: Callback) -> None: ...
 
 @pytest.fixture
 def world() -> SimWorld:
-    kernel = SimKernel()
-    return SimWorld(
-        Case(BareRaft(), 1),
-        kernel,
-        Trace(),
-        Network(kernel, 1, NetworkKnobs(), nowhere),
-        Oracles({}),
-        Traps((), None),
-    )
+    return SimWorld(Case(BareRaft(), 1), Trace(), nowhere, Oracles({}))
 
 
 def test_oracle_accepts_a_new_holder_of_a_job_after_the_previous_holder_released_it(world: SimWorld) -> None:

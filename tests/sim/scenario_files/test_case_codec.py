@@ -24,7 +24,6 @@ from quorker_sim.cluster.cases.subjects import (
     Deployment,
     JobsOnCore,
     JobsOnStack,
-    Members,
     SimulationOnCore,
     SimulationOnStack,
     StoreAlone,
@@ -193,9 +192,7 @@ def test_every_key_of_a_file_belongs_to_the_world_or_a_subject_with_the_same_def
     )
     cases = [Case(kind()) for kind in subjects]
     for slot in slots_of(CaseKeys):
-        records = [
-            each for case in cases if isinstance(case.subject, Members) for each in (case, case.subject)
-        ]
+        records = [each for case in cases for each in (case, case.subject)]
         defaults = {getattr(each, slot.attribute, None) for each in records} - {None}
         if slot.attribute not in ("real", "application", "store"):  # These only choose the subject.
             assert defaults == {slot.default} or (slot.default is None and len(defaults) == 1), slot.key

@@ -47,8 +47,9 @@ def big_case(seed: int = 5) -> Case:
     traps = (Trap(Point.DURABLE, 3, MS), Trap(Point.VOTED, 1, MS))
     ops = tuple(ProposeOp(at * MS, 1 + at % 5) for at in range(40))
     return Case(
-        BareRaft(voters=5, spares=1, traps=traps, ops=ops),
+        BareRaft(voters=5, spares=1, ops=ops),
         seed,
+        traps=traps,
         plan=plan,
         network=NetworkKnobs(loss_ppm=500),
     )
@@ -121,7 +122,7 @@ def test_members_and_clients_are_removed_separately() -> None:
     """Only membership changes belong to members here."""
 
     def judge(case: Case) -> str:
-        assert case.subject.jobs is not None
+        assert isinstance(case.subject, JobsOnCore)
         kinds = [op.kind for op in case.subject.ops]
         return "held" if case.subject.jobs.clients >= 2 and {OpKind.LOCK, OpKind.REMOVE} <= {*kinds} else ""
 
@@ -164,13 +165,13 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
         1,
     ),
     "a trap waits for no later passage than it must": (
-        Case(BareRaft(traps=(Trap(Point.DURABLE, 57, MS),)), 1),
+        Case(BareRaft(), 1, traps=(Trap(Point.DURABLE, 57, MS),)),
         lambda case: any(trap.nth >= 11 for trap in case.traps),
         lambda case: case.traps[0].nth,
         11,
     ),
     "a trap keeps its member away for less": (
-        Case(BareRaft(traps=(Trap(Point.DURABLE, 1, 200 * MS),)), 1),
+        Case(BareRaft(), 1, traps=(Trap(Point.DURABLE, 1, 200 * MS),)),
         lambda case: bool(case.traps),
         lambda case: case.traps[0].for_ns,
         MS,
@@ -183,7 +184,7 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
     ),
     "fewer clients, none of them in a member": (
         Case(JobsOnCore(jobs=JobsKnobs(clients=5, colocated=2)), 1),
-        lambda case: case.subject.jobs is not None,
+        lambda case: isinstance(case.subject, JobsOnCore),
         lambda case: case.subject.jobs,
         JobsKnobs(clients=1, colocated=0),
     ),

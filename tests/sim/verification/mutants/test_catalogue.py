@@ -88,14 +88,14 @@ def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, secti
 @pytest.mark.parametrize("name", EQUIVALENT)
 def test_bug_that_changes_no_behavior_is_never_reported(name):
     mutant = MUTANTS[name]
-    runs = EQUIVALENT_RUNS[mutant.case(0).subject.jobs is not None]
+    runs = EQUIVALENT_RUNS[mutant.case(0).subject.clients > 0]
     assert hunt(mutant, runs).verdict is HuntResult.SILENT
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_runs_designed_for_planted_bugs_pass_without_them(name):
     make = CASES[name]
-    for seed in range(CLEAN_RUNS[make(0).subject.jobs is not None]):
+    for seed in range(CLEAN_RUNS[make(0).subject.clients > 0]):
         assert run_case(make(seed)).violation is None, seed
 
 

@@ -15,7 +15,7 @@ from quorker_sim import NotTested, run
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import ROUND
-from quorker_sim.cluster.cases.operations import ACTIONS, MemberOp, OpKind, SwapOp
+from quorker_sim.cluster.cases.operations import ACTIONS, MemberOp, OpKind, SwapOp, UseOp
 from quorker_sim.cluster.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
@@ -70,7 +70,7 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
         with_failed_jobs(0),
         unfit_signals(0),
     ]
-    assert {op.action for case in cases for op in case.subject.ops} == {*ACTIONS} - {"fill"}
+    assert {op.action for case in cases for op in case.subject.ops_of(UseOp)} == {*ACTIONS} - {"fill"}
     assert {op.kind for case in cases for op in case.subject.ops} >= {
         OpKind.ADD_MEMBER,
         OpKind.REMOVE,

@@ -81,7 +81,7 @@ def test_answers_are_compared_by_items_and_attributes(got, expected, problem):
 def test_some_seeds_fill_whole_chunks_with_the_default_sizes():
     for profile in (API, HISTORY):
         cases = [expand(seed, profile) for seed in range(40)]
-        filling = [case for case in cases if any(op.action == "fill" for op in case.subject.ops)]
+        filling = [case for case in cases if any(op.action == "fill" for op in case.subject.ops_of(UseOp))]
         assert 0 < len(filling) < 10
         assert not any(case.subject.machine.snapshot_every for case in filling)
 

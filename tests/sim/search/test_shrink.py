@@ -13,11 +13,10 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.operations import LockOp, MemberOp, OpKind, PlainOp, ProposeOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.cases.variants import turned_into
-from quorker_sim.core_engine.network.wire import size_of
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import parse
-from quorker_sim.search.shrink import NothingToShrink, ShrinkStep, describe, shrink
+from quorker_sim.search.shrink import NothingToShrink, ShrinkStep, describe, reductions_of, shrink
 from quorker_sim.workloads.profiles import expand
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
@@ -279,7 +278,7 @@ def test_each_shrinking_step_describes_its_change() -> None:
     assert list(found.steps) == heard
     sizes = [step.size for step in heard]
     assert sizes == sorted(sizes, reverse=True)
-    assert sizes[-1] == size_of(found.case)
+    assert sizes[-1] == reductions_of(found.case).size_of(found.case)
     assert describe(found.case) == "0 operations"
 
 

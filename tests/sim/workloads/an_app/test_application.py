@@ -125,7 +125,7 @@ def test_member_that_is_left_behind_by_an_upgrade_that_must_wait_is_a_failure(mo
     assert "node 1 supports level" in str(run_case(case).violation)
 
 
-def test_real_stack_runs_thorough_checks_and_calls_promptness_not_tested(monkeypatch):
+def test_stack_engine_runs_thorough_checks_and_calls_promptness_not_tested(monkeypatch):
     checked = []
     monkeypatch.setattr(
         "quorker_sim.stack_engine.oracles.log.require_invariants", lambda name, _: checked.append(name)

@@ -7,7 +7,7 @@ import pytest
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_USAGE, InvalidInput
-from quorker_core.wire.recording import MAGIC
+from quorker_core.wire.recording_magic import MAGIC
 from quorker_sim.simulation.pytest_steering import Replay
 from quorker_sim.simulation.saved_races import read_saved
 from quorker_sim.verification.guarantees.seed_campaign import Totals, save_state

@@ -22,7 +22,6 @@ from quorker_core.raft.messages import Message, SnapshotMeta
 from quorker_core.wire.raft_codec import RaftEncoder
 from quorker_core.wire.recording import (
     FRAME,
-    MAGIC,
     Beginning,
     Framer,
     InputKind,
@@ -32,6 +31,7 @@ from quorker_core.wire.recording import (
     state_fingerprint,
     to_primitive,
 )
+from quorker_core.wire.recording_magic import MAGIC
 from quorker_transport.loggers import get_logger
 
 log = get_logger("quorker.transport.recorder")

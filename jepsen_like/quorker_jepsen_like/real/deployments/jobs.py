@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import os
-import pickle
 import signal
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
@@ -50,6 +49,7 @@ from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.deployment.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
 from quorker_sim.deployment.users_app import import_app
+from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_transport.connection import Connection
 
 RealRun = Callable[[RegisteredTask, GrantedJob, None], Awaitable[Done | Failure]]
@@ -69,10 +69,10 @@ class JobOrders:
         knobs = replace(case.subject.deployment, folder=str(Path(case.subject.deployment.folder).resolve()))
         self.folder.mkdir(parents=True)
         without_ops = case.with_subject(replace(case.subject, ops=(), deployment=knobs))
-        (self.folder / "case").write_bytes(pickle.dumps(without_ops))
+        (self.folder / "case").write_text(token_of(without_ops))
 
     def read_case(self) -> Case[Deployment]:
-        case: Case = pickle.loads((self.folder / "case").read_bytes())  # The runner wrote it.
+        case, _ = case_of((self.folder / "case").read_text())
         return case.of(Deployment)
 
     def install(self, process: str, app: str) -> None:

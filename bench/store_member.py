@@ -113,7 +113,7 @@ class Bench:
             "level": replica.store.level,
             "jobs": len(replica.store.jobs),
             "lag": replica.raft.last_index - replica.store_index,
-            "snapshot_mib": snapshots[-1].size / 2**20,
+            "snapshot_mib": snapshots[-1].size / 2**20 if snapshots else 0,  # none while it rejoins
             "rss_mib": psutil.Process().memory_info().rss / 2**20,
         }
 

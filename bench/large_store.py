@@ -27,7 +27,6 @@ from member_protocol import Member
 from rounds import Round, measure_rounds, parser_of, table
 
 from quorker.members.loopback_addresses import free_addresses
-from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.commands import COMMAND
 
 LOAD_SECONDS = 5.0
@@ -93,7 +92,7 @@ def open_cluster(folder: Path) -> Generator[Cluster]:
         for node in cluster.addresses:
             cluster.start(node)
         for node in cluster.addresses:
-            while cluster.ask(node, "status")["level"] < NEWEST:
+            while not cluster.ask(node, "status")["is_ready"]:  # The last to start may have no vote yet.
                 time.sleep(POLL_SECONDS)
         cluster.kill(3)
         yield cluster

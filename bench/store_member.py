@@ -23,6 +23,7 @@ from member_protocol import commands
 
 from quorker import App
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
+from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.node import Node
 from quorker_transport.memory_pauses import tune_gc
@@ -110,7 +111,7 @@ class Bench:
         snapshots = self.node.disk.snapshots
         return {
             "leader": replica.raft.leader,
-            "level": replica.store.level,
+            "is_ready": replica.store.level == NEWEST and replica.raft.rejoining is None,
             "jobs": len(replica.store.jobs),
             "lag": replica.raft.last_index - replica.store_index,
             "snapshot_mib": snapshots[-1].size / 2**20 if snapshots else 0,  # none while it rejoins

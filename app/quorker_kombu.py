@@ -5,8 +5,6 @@ loads the serializers. So this module offers one, and adds the transport to the 
 nothing of quorker, because it is loaded wherever kombu is.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

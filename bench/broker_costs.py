@@ -6,8 +6,6 @@ A figure is the CPU time of the caller, the worker and the server for one task w
 Both servers run at the same time, and take turns.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """A Celery or Dramatiq project with results, for `broker_costs.py`. It starts its own worker."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

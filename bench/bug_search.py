@@ -10,8 +10,6 @@ seeds of a default search. A correct version gets a tenth of those seeds. The ex
 version raises a false alarm.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json

@@ -3,8 +3,6 @@
 This file also runs on the last release, so it uses only the public API.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

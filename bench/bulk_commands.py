@@ -10,8 +10,6 @@ The benchmark fails if a command needs more than twice as much CPU time of all p
 history, or if its own memory grows with the number of jobs.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

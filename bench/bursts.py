@@ -4,8 +4,6 @@ Each burst gets a new cluster with the default profile. Its workers are sessions
 that take jobs and never finish them. Exit code 1 means that a burst caused an election.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from itertools import count

@@ -1,7 +1,5 @@
 """Runs jobs, and counts the calls of Python and C functions meanwhile."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

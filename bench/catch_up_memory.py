@@ -6,8 +6,6 @@ Three members get jobs until the store is full. One is stopped while all jobs ar
 its start it has the old store and receives a snapshot of the new one. Needs Linux.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@ Each broker has a prefork worker with two processes. All run at the same time, a
 The turns are short, so that those which are compared see the machine at the same speed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

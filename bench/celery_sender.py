@@ -1,7 +1,5 @@
 """A Celery project with its worker. Tasks tell a socket that they ran, which no broker can slow."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -6,8 +6,6 @@ bench/README.md describes the workloads. `store` and `trio` measure only quorker
 `--systems` says. It needs Linux. Exit code 1 means a regression against the last release.
 """
 
-from __future__ import annotations
-
 import argparse
 import platform
 import signal

@@ -10,8 +10,6 @@ Exit code 1 if a goal is missed: 10 % of a core for the open pages, 50 ms for a 
 the search, which must say what it covered.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

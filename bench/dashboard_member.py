@@ -1,7 +1,5 @@
 """Runs a member that serves the dashboard, stores jobs, and runs some at a constant rate."""
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

@@ -4,8 +4,6 @@ A workload ends at its number of jobs or at its time limit, so that a slow queue
 than a fast one. Only the backlog is always filled completely.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import os

@@ -5,8 +5,6 @@ a system was far slower than in its best round, which also reveals causes that n
 such as a busy disk.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Container, Iterator

@@ -8,8 +8,6 @@ keys is not applied in pieces. Filling the stores of the default sizes takes abo
 CPU time and 3 GiB of memory.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterator
 from dataclasses import replace

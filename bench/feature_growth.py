@@ -9,8 +9,6 @@ process, because the start of Python would hide their growth.
 The exit code is 1 if an item costs over twice as much in the largest input as in a smaller one.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

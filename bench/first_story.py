@@ -9,8 +9,6 @@ Each figure includes PostgreSQL's processes. The first command of a round, `stor
 a kept database. bug_search.py measures which bugs the search finds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

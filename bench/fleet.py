@@ -8,8 +8,6 @@ the heartbeats of all workers meanwhile. They cannot be subtracted, because they
 they share their writes with jobs.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import resource

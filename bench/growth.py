@@ -6,8 +6,6 @@ It measures CPU time of the job store alone, with all stores in turns. Exit code
 costs more than twice as much in the largest store as in the smallest.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable, Sequence

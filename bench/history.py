@@ -10,8 +10,6 @@ The throughput is compared with two members without history. One has a full stor
 than usual. The other is new, and does not remove any job yet.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import subprocess

@@ -6,8 +6,6 @@ A figure is the CPU time of the member and of the process that calls it: the das
 program. The HTTP client is not counted. Each worker has 400 tasks.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -7,8 +7,6 @@ while jobs run, and trio does not shuffle its tasks. Exit code 1 if a count exce
 `--functions` also prints the calls of each function: compare two versions to see which grew.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections import Counter

@@ -7,8 +7,6 @@ and the digest. Time in the garbage collector is counted apart. Compare two vers
 same machine.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

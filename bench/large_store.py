@@ -12,8 +12,6 @@ bytes a job.
 Measure on a quiet machine with Linux and glibc.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

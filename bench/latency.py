@@ -7,8 +7,6 @@ half a round trip, each write of the log takes one fsync, and computing takes no
 are therefore the same on every machine. Exit code 1 if enqueues miss their goal.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

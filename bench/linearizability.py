@@ -4,8 +4,6 @@ python bench/linearizability.py             1,000 operations of 50 clients on on
 python bench/linearizability.py FOLDER      recorded ones, with verdicts.json, etcd/ and kv/
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

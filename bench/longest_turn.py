@@ -6,8 +6,6 @@ The member is a process with default limits. The bursts follow each other, so th
 a store of 200,000 jobs and a full audit trail. Exit code 1 means a median of over 150 ms.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 from collections.abc import Awaitable, Callable, Iterable

@@ -5,8 +5,6 @@
 Exit code 1 means a new leader, or a delay of 100 ms or more. Measure on a quiet machine.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

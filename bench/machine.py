@@ -1,7 +1,5 @@
 """Measures the limits of the machine (fdatasync and loopback), and the memory of a process."""
 
-from __future__ import annotations
-
 import os
 import socket
 import statistics

@@ -6,8 +6,6 @@ The members are processes with default settings. A task in each notes how late i
 time, so waiting for the GIL counts too. Exit code 1 means that there was an election.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import subprocess

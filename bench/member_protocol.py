@@ -1,7 +1,5 @@
 """How benchmarks control their member processes: one JSON object a line on stdin and stdout."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

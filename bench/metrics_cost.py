@@ -7,8 +7,6 @@ functions are counted, so the figures do not depend on the machine. Exit code 1 
 missed.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from types import FrameType

@@ -1,7 +1,5 @@
 """Measures what options cost in the job store alone: the memory and the CPU time of a job."""
 
-from __future__ import annotations
-
 import gc
 import statistics
 import tracemalloc

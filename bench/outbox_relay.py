@@ -1,8 +1,6 @@
 """Measures the outbox on PostgreSQL with three members: the rows per second of the relays, and the
 time from a commit to the start of its job, also behind waiting jobs and behind waiting rows."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

@@ -1,7 +1,5 @@
 """Runs a PySyncObj member with a journal file and its fastest timers."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

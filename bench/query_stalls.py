@@ -9,8 +9,6 @@ Each figure is the CPU time of a query and of packing its answer, the longest of
 scrape of the metrics takes turns with the member, so its figure is its longest step.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -8,8 +8,6 @@ regression if it is still a suspect after `ROUNDS_TO_CONFIRM` rounds, and was wo
 but one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from statistics import median
 from typing import Final

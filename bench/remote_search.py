@@ -6,8 +6,6 @@ Both sides have two processes for runs. The cluster listens on loopback, and the
 scheduler and workers counts. The exit code is 1 if a median ratio misses the goal.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -5,8 +5,6 @@ speed of a machine changes between rounds. The first three tables have the form 
 on performance shows them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 from typing import Final, NamedTuple

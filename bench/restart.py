@@ -5,8 +5,6 @@ so it must load the previous snapshot and replay the longest log that it ever ha
 CPU time until it accepts a job. Exit code 1 means that the median misses the goal.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 from pathlib import Path

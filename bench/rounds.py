@@ -1,7 +1,5 @@
 """Repeats a measurement in rounds, and prints medians with their spread."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -11,8 +11,6 @@ Figures end in their unit: `per_second`, `_ms`, `_s`, `_mib`, `_percent` (of one
 the CPU time of the process that did the work; `n1_`, `n2_` and `n3_` are the members.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

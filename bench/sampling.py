@@ -1,7 +1,5 @@
 """Samples where a process spends its CPU time. Unlike cProfile, it hardly changes the shares."""
 
-from __future__ import annotations
-
 import signal
 from collections import Counter
 from types import FrameType

@@ -7,8 +7,6 @@ with the text and the tables. The exit code is 1 if a job of the largest run cos
 times as much as one of the next smaller run.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -4,8 +4,6 @@ Each listens on loopback, and syncs a write to disk before it acknowledges the w
 replica and standby.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

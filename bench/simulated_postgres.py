@@ -6,8 +6,6 @@ without faults make the same requests. With faults, the host of the database cha
 draws, and so how often Django restarts.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import runpy

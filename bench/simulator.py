@@ -8,8 +8,6 @@ interpreter from 3.12.4 on with simloop installed, CHECKOUT its repository. Thei
 other things than ours.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ takes.
 programs did not cause. `call_max_ms` is the longest enqueue of the load.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -5,8 +5,6 @@
 The sweep has three election timeouts. The exit code is 1 if the median speed-up misses the goal.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from statistics import median

@@ -6,8 +6,6 @@ Each version runs in a process of its own, as the client of one member. The vers
 and the fastest round of each counts. Exit code 1 if a ratio exceeds its limit.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

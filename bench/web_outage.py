@@ -9,8 +9,6 @@ start again. Exit code 1 means that a page without jobs took 100 ms longer than 
 the outage.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """The web process of `web_outage.py`: a page without jobs, and one that enqueues a job."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -5,8 +5,6 @@
 Figures are CPU time for each command, which other load on the machine changes least.
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

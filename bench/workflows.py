@@ -5,8 +5,6 @@ and a step begins only when the one before it is synced to disk. The exit code i
 misses its goal.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Takes the pictures of the dashboard in docs/images: `make screenshots`. Needs Chromium."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@
 `QUORKER_HYPOTHESIS=campaign`. No profile has a deadline: speed is measured in `bench/`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

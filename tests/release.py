@@ -6,8 +6,6 @@ under "Try quorker" is also used in an environment of its own. None of these env
 The last lines say how each one ended.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

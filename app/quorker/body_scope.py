@@ -1,8 +1,6 @@
 """Tells code whether it runs in the body of a durable task, and defines the methods that
 `current_job` has there."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ Threads do not inherit context variables, so the threads of a sync task find it 
 Progress and log lines are collected for each job, and the worker sends them to the store.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping

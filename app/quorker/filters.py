@@ -4,8 +4,6 @@ Filters run in the client and in the worker, never in the state machine: command
 decisions.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,8 +1,6 @@
 """Defines the options that decide when the jobs of a task may start: `Limit`, `Rate`, `Ordered` and
 `Debounce`. Their keys can contain arguments of the call."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """`app.lock(...)` holds a cluster-wide lock around a block of sync, asyncio or trio code."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

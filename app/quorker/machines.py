@@ -3,8 +3,6 @@
 `open_member` and `connect` take `async with` on asyncio and trio, and `with` in sync code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress

@@ -13,8 +13,6 @@ Several Apps can share a table. A row names its App, and other Apps leave it alo
 clusters could not run it. Rows of version 1 name no App, so every relay takes them.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Recurring jobs: options for their timing, their definition, and the record that users read."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final, NamedTuple, TypedDict

@@ -1,8 +1,6 @@
 """Defines the option `Retry`, which says when a failed attempt is repeated, and converts it to
 fields and headers of a job."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

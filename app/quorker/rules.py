@@ -1,8 +1,6 @@
 """`app.tenants` and `app.limits` change the rules of tenants and limit keys while jobs wait. Their
 changes are recorded in the audit trail."""
 
-from __future__ import annotations
-
 import builtins
 from datetime import datetime
 from typing import TYPE_CHECKING, TypedDict, Unpack

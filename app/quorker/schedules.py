@@ -3,8 +3,6 @@
 `declared_schedules.py` stores the recurring jobs that code declares.
 """
 
-from __future__ import annotations
-
 import builtins
 from datetime import datetime
 from typing import Final, TypeAlias, Unpack

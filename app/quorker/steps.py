@@ -1,7 +1,5 @@
 """A step is a function whose outcome is recorded when the body of a durable task calls it."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ App that includes the group, so that the task is registered there like any other
 defaults of that App. The stand-in passes all calls of its tasks on to the including App.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar, Unpack, overload
 

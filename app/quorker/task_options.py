@@ -4,8 +4,6 @@ default.
 Durations are seconds, timedeltas or text such as "10m".
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TypedDict

@@ -1,7 +1,5 @@
 """Transactions with `size` calls, which wait for the commit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Lists each group with the size of its smallest input."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Calls quorker as its users do: by commands, by async calls, and through the dashboard."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Awaitable, Callable, Generator

@@ -1,7 +1,5 @@
 """Features of the job queue, on a real member."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Features of the simulator."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

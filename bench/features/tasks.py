@@ -1,7 +1,5 @@
 """The App whose jobs the groups enqueue."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Whole tests with `app.testing()`, including the checks at their end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,8 +1,6 @@
 """Defines counters and histograms of members and workers. Only the exporters of metrics read
 them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Parses durations such as "1h30m", for Python code, commands, the HTTP API and all files."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 from itertools import pairwise

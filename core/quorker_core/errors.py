@@ -20,8 +20,6 @@
 Errors of other libraries are translated where the I/O happens.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 EXIT_OK: Final = 0

@@ -6,8 +6,6 @@ Records are equal, hashable and slotted like those of `@dataclass(frozen=True, s
 that where speed does not matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from functools import partial

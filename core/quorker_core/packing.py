@@ -4,8 +4,6 @@ The functions and classes here are those of the library itself, so a call costs 
 `wire.records` to decode bytes that another process may have made badly: it is stricter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Protocol, TypeAlias
 

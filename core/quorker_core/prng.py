@@ -4,8 +4,6 @@ earlier ones.
 Not for secrets. The caller keeps the counter.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 WORD: Final = (1 << 64) - 1

@@ -16,8 +16,6 @@ A `gather` has no record of its own. Each record in its branches counts as a rec
 in the enclosing branch. Undos (`undo/charge#2`) and steps with a key (`fetch@eu`) have no order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final

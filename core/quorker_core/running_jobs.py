@@ -9,8 +9,6 @@ data, whose tokens are lower, or even the same. No grant can start twice because
 belongs to one session, and the driver passes on only those of the current one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace

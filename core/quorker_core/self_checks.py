@@ -13,8 +13,6 @@ method `problems` of each table, and the oracles call them. A mutant of the cata
 these assertions off, because it is there to test an oracle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager
 

@@ -1,8 +1,6 @@
 """Defines what callers need to know about sessions, so that they need not import the session and
 Raft."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeAlias
 

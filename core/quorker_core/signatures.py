@@ -4,8 +4,6 @@ An annotation may name a class that is defined later, or imported only for type 
 `inspect.signature` evaluates annotations, and raises `NameError` for such a function.
 """
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Decodes the text files that users write."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.errors import InvalidInput

@@ -1,7 +1,5 @@
 """Defines the timing profiles and default timeouts, which production and the simulator share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType

@@ -7,8 +7,6 @@ so that the charts and the history on disk have jobs. Then jobs keep coming, one
 tenants take turns, durable jobs wait for a signal, and each minute the leader is killed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

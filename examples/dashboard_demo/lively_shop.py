@@ -1,7 +1,5 @@
 """The tasks of an invented shop, some of which fail. `next_call` draws what its customers cause."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

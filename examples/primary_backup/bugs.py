@@ -3,8 +3,6 @@
 quorker sim test bugs.py:missing_fsync
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from store import Backup, FailingMachine, Log, Primary, Put, Writes

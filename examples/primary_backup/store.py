@@ -3,8 +3,6 @@
 `quorker sim test store.py` tests it under faults. `bugs.py` has versions with deliberate bugs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The functions run in worker processes, so they must not delay heartbeats. `bench
 prints the figures.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from pathlib import Path

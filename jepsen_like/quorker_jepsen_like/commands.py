@@ -1,7 +1,5 @@
 """Defines how tests run the `quorker` command, in a subprocess or in the test's own process."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias

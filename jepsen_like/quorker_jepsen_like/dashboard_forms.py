@@ -1,7 +1,5 @@
 """Finds the hidden fields without which the dashboard refuses a form."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

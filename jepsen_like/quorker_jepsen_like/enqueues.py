@@ -1,7 +1,5 @@
 """Compares the outcomes of clients' enqueue calls with the jobs that a cluster holds."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

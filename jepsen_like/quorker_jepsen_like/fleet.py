@@ -6,8 +6,6 @@ Three members run as processes. All clients live in this one, so they come from 
 the web processes behind a gateway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial

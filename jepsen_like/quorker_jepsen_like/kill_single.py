@@ -6,8 +6,6 @@ The seed draws the moments of the kills: while the member starts and reads its l
 works. Jobs are large enough that segments fill and snapshots are taken in between.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from itertools import count

@@ -4,8 +4,6 @@ A member sends on connections that it opened, so one proxy is one direction. TCP
 in the middle of a stream: a cut link carries nothing, and its connections break when it heals.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterable, Mapping

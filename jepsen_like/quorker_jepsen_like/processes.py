@@ -1,7 +1,5 @@
 """Implements clusters of member processes that tests kill, freeze, stop and restart."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Generates linearizable histories of many busy clients, and broken histories, to test and measure
 the search."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random

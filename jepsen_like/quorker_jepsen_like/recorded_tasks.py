@@ -1,7 +1,5 @@
 """Defines tasks that record their runs outside the cluster. Members serve `app`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

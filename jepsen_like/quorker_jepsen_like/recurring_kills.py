@@ -6,8 +6,6 @@ Three members run as processes. Misfire is "all", so slots that pass without a l
 well.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Installs a released wheel beside this version, for mixed clusters and comparisons."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import sysconfig

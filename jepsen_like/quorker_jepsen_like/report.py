@@ -1,8 +1,6 @@
 """Reports a run of real processes as a web page, with its verdict, a timeline of faults and
 leaders, and latencies. `chaos.run` and `real.run` share it."""
 
-from __future__ import annotations
-
 import math
 import re
 import tempfile

@@ -15,8 +15,6 @@ until the cluster has recovered, and keeps the logs and the data of a run that f
 | `rehearsal.run` | a few jobs a second on an aged cluster | the procedures of the manual |
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import shutil

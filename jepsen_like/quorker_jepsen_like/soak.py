@@ -8,8 +8,6 @@ reader. The first member runs all the time: its memory, descriptors, threads and
 Ended jobs are kept for a minute.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections import deque

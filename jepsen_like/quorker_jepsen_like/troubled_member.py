@@ -1,7 +1,5 @@
 """Runs a member whose wall clock is set from outside, and whose log may have no reader."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

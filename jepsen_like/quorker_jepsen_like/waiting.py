@@ -1,7 +1,5 @@
 """Waits for a condition, with a deadline and a name for the failure."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final

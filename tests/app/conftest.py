@@ -1,7 +1,5 @@
 """An app with an in-memory store and a manual clock."""
 
-from __future__ import annotations
-
 import importlib
 import math
 import sys

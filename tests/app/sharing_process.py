@@ -5,8 +5,6 @@ It enqueues jobs until it reads a line that says stop, and exits at the end of i
 It prints the id of each job that was acknowledged. `test_sharing_processes.py` starts it.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 

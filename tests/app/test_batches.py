@@ -1,7 +1,5 @@
 """Batches of an app: enqueued whole at the end of a block, with callbacks that run once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Connections from trio, asyncio and sync code, to an in-memory store."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

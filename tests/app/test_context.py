@@ -1,7 +1,5 @@
 """Progress and log lines of running jobs."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """During a deployment, jobs with new tasks run on workers with new code."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable

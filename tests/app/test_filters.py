@@ -1,7 +1,5 @@
 """Filters: hooks, their order, their decisions and their errors."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

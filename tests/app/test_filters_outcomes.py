@@ -1,7 +1,5 @@
 """Filters can change the outcome of an attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

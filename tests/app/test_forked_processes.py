@@ -1,7 +1,5 @@
 """A process forked from one with an open node has to open its own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Enqueueing many jobs, continuations, headers and job handles, on a real member."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Concurrency and rate limits of tasks: options, keys, and three members that apply them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from datetime import UTC, datetime, timedelta

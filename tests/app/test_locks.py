@@ -1,7 +1,5 @@
 """`app.lock` in sync, trio and asyncio code and in worker processes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Messages repeat at most a few hundred characters of a value, and still say what to do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A user's state machine on real members, and the mistakes that users make with one."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Errors about options of the wrong type show the value and what to write instead."""
 
-from __future__ import annotations
-
 import runpy
 from collections.abc import Callable
 from datetime import date

@@ -1,7 +1,5 @@
 """`app.monitoring` on an in-memory store: searches, pages and counts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """`app.node` and `app.connect` with real members."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Durations, retry rules and options of a call."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 

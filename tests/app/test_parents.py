@@ -1,7 +1,5 @@
 """Continuations can read the result or error of their parent, and the members of a batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass

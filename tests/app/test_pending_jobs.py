@@ -1,7 +1,5 @@
 """`JobPending`: the error after waiting for an unfinished job."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

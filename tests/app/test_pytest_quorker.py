@@ -1,7 +1,5 @@
 """The pytest fixture `quorker`, in a separate pytest run."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

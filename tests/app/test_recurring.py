@@ -1,7 +1,5 @@
 """Recurring jobs of an app: declared in code, changed at run time, on a manual clock."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext

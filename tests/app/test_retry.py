@@ -1,7 +1,5 @@
 """Retry delays from functions and filters, and jitter."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from datetime import timedelta

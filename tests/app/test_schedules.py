@@ -1,7 +1,5 @@
 """Dates, time zones and steps of schedules, as users write them."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """Processes that share a data directory: one is the member, another takes over when it stops."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

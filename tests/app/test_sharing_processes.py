@@ -1,7 +1,5 @@
 """Processes that share a data directory lose no acknowledged job when the member is killed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

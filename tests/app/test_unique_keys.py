@@ -1,7 +1,5 @@
 """Unique keys built from the arguments of a call."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

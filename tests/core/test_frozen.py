@@ -1,7 +1,5 @@
 """Records behave like frozen dataclasses, but only type checkers refuse changes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 

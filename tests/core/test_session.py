@@ -1,7 +1,5 @@
 """Client sessions: numbering, windows, retransmission, deadlines, renewal and loss."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from random import Random

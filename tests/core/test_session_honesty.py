@@ -1,7 +1,5 @@
 """A session reports `NotApplied` only if the command can never apply, otherwise `Unknown`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

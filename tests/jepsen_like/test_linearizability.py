@@ -1,7 +1,5 @@
 """The linearizability check against small cases, an exhaustive search, and known histories."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

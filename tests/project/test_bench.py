@@ -1,7 +1,5 @@
 """Benchmarks with a goal exit with 1 when they miss it. The one that only counts runs here."""
 
-from __future__ import annotations
-
 import importlib
 import random
 import re

@@ -3,8 +3,6 @@
 Other pages: `tests/project/test_guide.py`, `test_command_guide.py`, `test_frameworks.py`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@ Job ids, instants and ports are this run's own, and so is the leader: an id stan
 throughout, `...` for anything.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """Checks the README and docs/: tests, links, extras and commands that they name exist."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import subprocess

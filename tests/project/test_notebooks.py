@@ -1,8 +1,6 @@
 """Notebooks run from top to bottom, and their stored outputs are small and current. Each asks a
 question and draws the answer. Those about the simulator contain only calls and plots."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -4,8 +4,6 @@ A `text` block shows some lines of what the command before it has printed. A `qu
 exit with 1 if the page shows a failure, and otherwise with 0.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

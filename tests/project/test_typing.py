@@ -1,7 +1,5 @@
 """mypy finds wrong arguments where a job is enqueued, and accepts the shop example."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Calls that many workloads and tests make, on any connection."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, IncrementCounter, JobGrant, NewJob
 from quorker_jepsen_like.waiting import PATIENCE_SECONDS, poll
 from quorker_transport.connection import Connection, Consistency, WorkerHandle

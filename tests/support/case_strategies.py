@@ -5,8 +5,6 @@ shrinks to a few short faults and default settings. Expanding seeds is ten times
 strategies for tests that need a readable counterexample.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import fields, replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Drives a real browser. `tests/conftest.py` makes the fixture available to all tests."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 For crashes there are real processes (`processes.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ Its twin is restored from a snapshot after every entry. Both must answer alike a
 digest, and every entry checks the invariants.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

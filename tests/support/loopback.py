@@ -1,8 +1,6 @@
 """Fakes for tests of the network layer: listeners in memory, and a node that records its
 messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

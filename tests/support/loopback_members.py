@@ -1,7 +1,5 @@
 """Members for tests of the client. They share one store, and can misbehave."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from enum import Enum
 from typing import Any

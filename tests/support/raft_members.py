@@ -6,8 +6,6 @@ For tests of single responses, the functions below the classes make member 1 of 
 and play all the others.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Takes the commands out of printed advice, and says what following it has changed in a store."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A store and the reference model with the same entries. Tests can change what the store says."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

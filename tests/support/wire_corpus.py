@@ -1,7 +1,5 @@
 """Hostile byte streams for parsers and sockets. One seed gives one list."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """How a member shortens pauses by the garbage collector, and only if the process asked for it."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

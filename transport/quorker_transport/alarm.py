@@ -1,7 +1,5 @@
 """Lets a task sleep until a deadline that other tasks can bring forward."""
 
-from __future__ import annotations
-
 import trio
 
 from quorker_core.timing import NEVER

@@ -6,8 +6,6 @@ or let a wrong test pass, the feature refuses to run. Otherwise a warning is log
 `tests/project/private-apis.md` lists the uses.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextvars import Context

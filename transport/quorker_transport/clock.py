@@ -1,7 +1,5 @@
 """Reads the clocks of this machine. The core gets their values with each input."""
 
-from __future__ import annotations
-
 from quorker_transport.machine import this_machine
 
 

@@ -4,8 +4,6 @@ memory.
 Implemented by `member/node.py`, `client/client.py` and `member/memory.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Decides what a member does when no file descriptor is free."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

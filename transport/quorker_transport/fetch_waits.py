@@ -8,8 +8,6 @@ In a member, a watcher asks whenever the store has changed. In a client, the fir
 queues of all watchers together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 

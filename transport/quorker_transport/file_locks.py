@@ -1,7 +1,5 @@
 """Locks an open file against other processes, until it is closed."""
 
-from __future__ import annotations
-
 import errno
 import os
 

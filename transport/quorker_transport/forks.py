@@ -1,8 +1,6 @@
 """Registers functions that run in forked processes. Windows has no fork, so nothing is registered
 there."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

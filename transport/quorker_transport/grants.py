@@ -13,8 +13,6 @@ each add their own delay.
 The functions import trio themselves, because worker processes start sooner without it.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from contextlib import suppress

@@ -5,8 +5,6 @@ judges both by its own clock, and sends no request. So it notices the loss befor
 can get the lease, even if it is cut off from the cluster.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast

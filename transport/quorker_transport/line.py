@@ -1,7 +1,5 @@
 """Lets many tasks sleep until they are woken, with one timer for all of them."""
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Generator, Iterator

@@ -9,8 +9,6 @@ client cannot see that. For this case, the first caller of each lock reads its t
 `CHECK_SECONDS`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager

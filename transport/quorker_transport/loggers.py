@@ -7,8 +7,6 @@ The code that has failed may be what hides secrets. So such a record loses its v
 traceback, and only the template of its message remains.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

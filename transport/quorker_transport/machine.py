@@ -5,8 +5,6 @@ own with `running_on`. A context variable carries it, so all tasks of that proce
 many processes can share one event loop.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Generator, Sequence

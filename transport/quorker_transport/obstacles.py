@@ -4,8 +4,6 @@ A session knows only that it got no answer, and blames a missing leader. But a l
 blocked by a full disk cannot answer either, because even opening a session needs a log entry.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from quorker_core.errors import NotApplied, OutOfSpace, QuorkerError, Unknown

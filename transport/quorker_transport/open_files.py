@@ -1,7 +1,5 @@
 """Reads and raises the number of files that this process may open."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

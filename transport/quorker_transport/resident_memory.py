@@ -1,7 +1,5 @@
 """Measures the memory that a process uses."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

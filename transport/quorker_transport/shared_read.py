@@ -1,7 +1,5 @@
 """Lets many tasks that need the same fresh value share one request for it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 

@@ -8,8 +8,6 @@ as a connection, a query or a report. Its errors are logged, and the process goe
 import trio themselves, because worker processes start sooner without it.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

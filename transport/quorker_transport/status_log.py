@@ -1,7 +1,5 @@
 """Writes log lines for operators: one for each election, finding and slow snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from typing import Final

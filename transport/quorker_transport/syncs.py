@@ -4,8 +4,6 @@ On macOS, `fsync` only hands the data to the drive, which may keep it in its cac
 any order. `F_FULLFSYNC` also flushes that cache (see Apple's manual pages fsync(2) and fcntl(2)).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -5,8 +5,6 @@ module must still load on Windows, because `app.testing()` and the simulator run
 and workers on devices in memory. So no module reads a name that Windows lacks when it is imported.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

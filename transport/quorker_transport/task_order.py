@@ -4,8 +4,6 @@ trio shuffles these tasks with its own random generator. It has a private flag f
 makes the order depend only on that generator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
 from importlib import import_module

@@ -4,8 +4,6 @@ An app may cancel a job, or enqueue one over HTTP, on every request. Such *routi
 bounded list of their own, so that they never displace what operators did. Reading merges the lists.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

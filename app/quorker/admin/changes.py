@@ -3,8 +3,6 @@
 `actor` is the name under which a change appears in the audit trail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import partial

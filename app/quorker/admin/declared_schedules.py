@@ -32,8 +32,6 @@ process has stored. The process then begins again, as if it had just started. It
 cluster by its identity, or because the cluster no longer lists its version.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial

@@ -10,8 +10,6 @@ and listed in `unknown`, so that a request must give that key. Default values of
 published only if a key needs them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace

@@ -9,8 +9,6 @@ All other jobs keep their order, with the oldest first. A continuation that wait
 thus deleted with its parent, and returns when that parent is restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final

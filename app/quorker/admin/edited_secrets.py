@@ -8,8 +8,6 @@ A new value for a field that holds a stored secret is stored as a secret too, ev
 declared the task. `secret_places` covers the fields that hold none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cached_property
 

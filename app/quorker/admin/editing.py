@@ -10,8 +10,6 @@ value, and that a stand-in which was moved or modified is refused. `edited_secre
 for the secrets inside an argument.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 from bisect import bisect_left

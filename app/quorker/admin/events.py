@@ -5,8 +5,6 @@ state, and requests only later changes. While the log gets no new entries, the r
 store's clock.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final

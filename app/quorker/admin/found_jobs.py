@@ -5,8 +5,6 @@ their ids wait in a temporary SQLite database. SQLite keeps a few megabytes of i
 rest in a file without a name.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager

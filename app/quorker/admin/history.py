@@ -1,7 +1,5 @@
 """Reads and changes the limits of the history, which keeps finished jobs on disk."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker.admin import kinds, reads

@@ -1,8 +1,6 @@
 """Describes the kinds of objects that operators refer to by name, such as jobs and queues, and the
 errors for wrong names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

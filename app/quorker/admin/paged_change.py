@@ -1,7 +1,5 @@
 """Changes the jobs that a preview has counted, one page at a time (decision 206)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import batched, filterfalse
 from typing import Final

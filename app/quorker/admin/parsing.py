@@ -1,7 +1,5 @@
 """Parses the JSON values that operators type, and suggests names for typos."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable

@@ -1,8 +1,6 @@
 """Explains parts of a change in its confirmation: the fate of a batch's callbacks, and the jobs
 that cannot be restored."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorker.admin import reads

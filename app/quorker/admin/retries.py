@@ -5,8 +5,6 @@ retry, because a job may have been postponed since. This module reads that index
 leaves such jobs out. If the index is long, evenly spaced pages stand for the rest.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from math import ceil

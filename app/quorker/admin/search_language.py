@@ -4,8 +4,6 @@ A search is a list of terms, and a job must match all of them. The filter option
 line and of `app.monitoring` are turned into the same terms.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Sequence

@@ -8,8 +8,6 @@ The reply to a delete mentions none of this, so the effects are read before the 
 therefore be wrong about a job that someone adds or starts in between.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

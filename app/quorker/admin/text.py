@@ -1,7 +1,5 @@
 """Formats the values that more than one front end displays."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

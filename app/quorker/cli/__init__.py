@@ -7,8 +7,6 @@ to stdout and notes to stderr, so that JSON output stays valid.
 This module works without the `cli` extra, so that it can say how to install the extra.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

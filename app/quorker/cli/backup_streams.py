@@ -1,8 +1,6 @@
 """Opens the output of `quorker backup` and the input of `quorker restore`: a file, a pipe, or a
 standard stream for `-`."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """`quorker batch` lists, shows and cancels batches of jobs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated, Final
 

@@ -1,7 +1,5 @@
 """Says what to write instead of commands and options that the command line of Celery has."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cyclopts import CycloptsError, UnknownCommandError, UnknownOptionError

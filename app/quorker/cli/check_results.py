@@ -1,8 +1,6 @@
 """Defines the results that `quorker doctor` prints, and compares measurements with their
 thresholds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias

@@ -1,7 +1,5 @@
 """`quorker dashboard` serves web pages that show and change jobs, until a signal stops it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path

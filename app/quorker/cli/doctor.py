@@ -6,8 +6,6 @@ belong to another cluster. `recovery_plan` makes one plan from all answers. The 
 machine are in `machine_checks`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`quorker job enqueue` enqueues a job by the name of its task, with or without the task's code."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime
 from inspect import Signature

@@ -1,7 +1,5 @@
 """Implements the command `history`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 from quorker.admin import history

@@ -1,7 +1,5 @@
 """`quorker job check` checks the unfinished jobs against the code that is to be deployed."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """`quorker job` lists, shows and changes jobs. `job enqueue` is in `enqueueing`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

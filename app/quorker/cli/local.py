@@ -1,7 +1,5 @@
 """Implements commands that need no cluster: `dev`, `demo` and `wal`."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager

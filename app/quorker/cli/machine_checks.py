@@ -3,8 +3,6 @@
 The checks write only a temporary file, with which they measure how long an fsync takes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

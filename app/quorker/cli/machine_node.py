@@ -1,7 +1,5 @@
 """`quorker node MODULE:Class` runs a member of a user's state machine."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import trio

@@ -1,7 +1,5 @@
 """`quorker member` lists, adds and removes the members of the cluster."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, TypeAlias
 
 import trio

@@ -1,7 +1,5 @@
 """`quorker node MODULE:app` runs a member of the cluster until a signal stops it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path

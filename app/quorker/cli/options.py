@@ -5,8 +5,6 @@ options that name the cluster or the output format may come from the environment
 that a forgotten variable cannot make a `delete` affect more jobs.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Prints results as aligned tables for people, or as JSON for programs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,8 +1,6 @@
 """Implements the steps that all groups of commands share: paging, confirming, changing and
 reporting."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """`quorker tenant` and `quorker limit` list tenants and limit keys, and change their rules."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, TypeAlias
 
 from quorker.admin import reads, rules

@@ -1,7 +1,5 @@
 """Runs a member or worker until a signal stops it."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -1,7 +1,5 @@
 """Finds `quorker sim` through an entry point, because the simulator stands above the app."""
 
-from __future__ import annotations
-
 from importlib.metadata import distribution
 
 (_entry_point,) = distribution("quorker").entry_points.select(group="quorker.commands", name="sim")

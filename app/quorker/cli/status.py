@@ -1,8 +1,6 @@
 """`quorker status` shows one member, its cluster, the stored jobs, and the problems that all
 members report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Final

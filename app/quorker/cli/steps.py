@@ -1,7 +1,5 @@
 """Implements `job steps`, `job signal` and `job requeue --from-step`, for durable jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Final
 

@@ -7,8 +7,6 @@ word is read as JSON or else as text. Annotations are only hints, so the task ma
 Only a word that begins like a list or an object, but is no valid JSON, is refused.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """`quorker upgrade` shows the level of the cluster, and controls when it rises."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import trio

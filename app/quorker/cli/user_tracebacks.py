@@ -5,8 +5,6 @@ raise the same classes, and then that line would read like a failure of quorker.
 error decide whether its traceback is printed. Its class decides only the line and the exit code.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from traceback import format_exception

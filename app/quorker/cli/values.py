@@ -1,7 +1,5 @@
 """Parses the values of options: durations, times, members, workers and queues."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, get_args

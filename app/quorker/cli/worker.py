@@ -1,7 +1,5 @@
 """`quorker worker MODULE:app` runs jobs for a cluster of other processes."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Sequence
 from contextlib import suppress

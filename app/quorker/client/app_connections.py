@@ -3,8 +3,6 @@
 Only `is_connected` is for users. The other methods are for the modules of quorker.
 """
 
-from __future__ import annotations
-
 import sys
 from abc import abstractmethod
 from collections.abc import Callable, Mapping

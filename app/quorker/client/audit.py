@@ -5,8 +5,6 @@ important than the change: if the cluster cannot store it, the change still succ
 goes to the log of the process that made the change.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ The data is committed by now, so every call is tried, whatever happens to the ot
 error is raised at the end, with a note that names each job that was not stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final

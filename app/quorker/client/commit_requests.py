@@ -8,8 +8,6 @@ Joined enqueues become one command, which the store applies whole or not at all.
 command, each half is sent in turn. So the jobs keep their order, and only the refused ones fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from copy import copy

@@ -12,8 +12,6 @@ Like the plain call that it replaces, a conversion in a thread cannot be cancell
 done its work therefore does not time out while its result is converted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache

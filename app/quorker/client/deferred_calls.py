@@ -1,7 +1,5 @@
 """A `DeferredCall` is an enqueue or a change of jobs that waits for a database transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Stands in for what a change of jobs returns while the change waits for a commit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ The body of a durable task is never deferred, because its calls are stored toget
 records (guarantee W2).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from contextvars import copy_context

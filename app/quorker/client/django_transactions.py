@@ -12,8 +12,6 @@ connection objects on which a call has waited:
 This module does not import Django.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ event loop, or from sync code.
 A `Request` is data, so a worker process can send it through its pipe.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from concurrent.futures import Future

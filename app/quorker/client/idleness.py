@@ -12,8 +12,6 @@ Work that the job has given to a `ThreadPoolExecutor` counts as a thread of the 
 of libraries do not count.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Iterator
 from typing import Any, Final

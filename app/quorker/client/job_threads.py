@@ -5,8 +5,6 @@ A thread does not say who has started it. So a worker wraps `Thread.start` and
 `ThreadPoolExecutor.submit`, as tracing libraries do. The wrappers only note the job of the caller.
 """
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 import threading

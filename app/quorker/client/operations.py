@@ -3,8 +3,6 @@
 Sync and async code run the same operation, so each call is written once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future
 from functools import partial

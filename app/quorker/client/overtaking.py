@@ -5,8 +5,6 @@ would delete the job of that enqueue. And `result` would return the old outcome 
 requeue waits. The error usually rolls the transaction back, and with it the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Protocol
 from weakref import WeakValueDictionary

@@ -1,7 +1,5 @@
 """Reads the step records of durable jobs, and makes their signals."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import partial
 from typing import Final, NamedTuple

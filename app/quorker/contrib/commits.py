@@ -1,7 +1,5 @@
 """Implements the parts of `enqueue_on_commit` and `Outbox` that Django and SQLAlchemy share."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Mounts the dashboard in the URLs of a Django project."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from quorker.application import App

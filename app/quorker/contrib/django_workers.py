@@ -12,8 +12,6 @@ distribution. A distribution is the project's own if it depends on quorker, or i
 of the settings or of the URLconf.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

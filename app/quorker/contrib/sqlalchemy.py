@@ -7,8 +7,6 @@ nothing, so the job follows the transaction of the connection instead.
 A process that dies between the commit and the enqueue loses the job. `Outbox` prevents that.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from functools import cache

@@ -10,8 +10,6 @@ runs in threads (`sources`), long requests have quotas (`routing`), and a page t
 keep open is rendered once (`shared_answers`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING

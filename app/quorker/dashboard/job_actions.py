@@ -1,7 +1,5 @@
 """Defines the buttons of a job: where each is shown, what it does and what it says afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ The pages run in the event loop of the app's connection. A web server on asyncio
 event loop, so requests and responses are then passed between the two loops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import isawaitable

@@ -16,8 +16,6 @@ accepts neither, and operators must still be able to delete jobs. Only step 3 an
 process apply then. That suffices, because such a disk accepts only changes that are safe to repeat.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable

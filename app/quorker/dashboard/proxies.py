@@ -1,7 +1,5 @@
 """Deals with reverse proxies: their path prefix and their TLS."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Connects paths with views, for the pages and for the HTTP API."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Renders a page once for all browsers that keep it open, and tells them when to ask again."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 

@@ -5,8 +5,6 @@ same function with the current row. Each function leaves out what changes all th
 changing the meaning of the form, such as the length of a queue.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Puts the pages, the HTTP API, the login and the static files together into one Starlette app."""
 
-from __future__ import annotations
-
 from importlib.metadata import distribution
 from typing import Final
 

@@ -6,8 +6,6 @@ requests that only show something take the older data, and say so. Requests that
 never use it, and neither does an app that shares its connection with the dashboard.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

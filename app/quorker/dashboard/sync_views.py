@@ -4,8 +4,6 @@ The pages run in the event loop of the app's connection. The thread of the view 
 from there, one chunk at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import closing

@@ -3,8 +3,6 @@
 Each line is appended with one write, so a killed process loses none that it has written.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

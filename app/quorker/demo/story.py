@@ -4,8 +4,6 @@ Jobs record their runs in a ledger outside the cluster. At the end, acknowledged
 with what the store says and with what ran.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,8 +1,6 @@
 """Defines the tasks of the demo: they do little, and record their runs in the ledger. Members serve
 `app`."""
 
-from __future__ import annotations
-
 import time
 
 import trio

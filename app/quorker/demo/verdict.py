@@ -1,7 +1,5 @@
 """Compares acknowledged jobs with what the store says and with what ran."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields

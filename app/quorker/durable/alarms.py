@@ -5,8 +5,6 @@ of its waits ends, so alarms need no rule of their own. The place (record id) of
 `@`, so a replay does not check its order, and adding or removing an alarm is never a mismatch.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 from collections.abc import Generator, Iterator

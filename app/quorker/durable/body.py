@@ -1,7 +1,5 @@
 """Implements the waits, the branches and the other recorded calls of a body."""
 
-from __future__ import annotations
-
 import inspect
 import uuid
 from collections.abc import Sequence

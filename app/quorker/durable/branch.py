@@ -1,7 +1,5 @@
 """Finds and writes the step records of one branch of a body."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Awaitable, Generator

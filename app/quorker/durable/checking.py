@@ -1,8 +1,6 @@
 """Checks stored jobs against the code of this process, without running a step or writing anything.
 The arguments of each job are converted, and durable jobs are replayed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ are sorted, arguments count by name, and parameters and fields that have their d
 `matching.py` makes sure that a replay does not depend on those defaults.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable, Mapping

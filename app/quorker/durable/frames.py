@@ -3,8 +3,6 @@
 Only the handling of mistakes needs this module. A correct body never depends on it.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import weakref

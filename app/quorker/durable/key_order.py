@@ -9,8 +9,6 @@ New outcomes take turns too, in the order of their writes. They are written one 
 the log may get concurrent commands in another order than they were sent, if one must be sent again.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from bisect import insort

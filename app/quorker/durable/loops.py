@@ -1,7 +1,5 @@
 """Does on asyncio or on trio what an async body needs from its event loop."""
 
-from __future__ import annotations
-
 import contextvars
 import sys
 import threading

@@ -10,8 +10,6 @@ default now or was noted as one, and for each way in which a release has convert
 of other values is among them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet

@@ -13,8 +13,6 @@ name. The name has the version of the format, and the value is a list of pairs o
 All digests are in hex. A note is written before the record that depends on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final

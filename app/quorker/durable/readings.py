@@ -9,8 +9,6 @@ a note says which release has matched. That release's rules apply only to the ar
 values that its worker had already given to the body.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Runs the body of a durable job to its end, and decides what the worker reports."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import sys

@@ -8,8 +8,6 @@ Only the job's past states can say that it was quarantined. A step record could 
 worker might die between that record and the quarantine.
 """
 
-from __future__ import annotations
-
 import shlex
 from typing import Final, NamedTuple
 

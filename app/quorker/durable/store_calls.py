@@ -1,7 +1,5 @@
 """Records the commands that a body sends through its App, so that each takes effect once."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress

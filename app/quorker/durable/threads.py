@@ -9,8 +9,6 @@ that thread's result. Only the main thread can be interrupted in such a wait, by
 worker gives up any other thread.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -5,8 +5,6 @@ all their others. The rest use `following`. `stored_clocks` reaches the function
 before the run.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Generator

@@ -4,8 +4,6 @@ These are the sends on a connection that is open already, the start of a process
 and the known drivers in C. Each function gets the arguments of the call, and returns its effects.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

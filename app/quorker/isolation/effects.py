@@ -5,8 +5,6 @@ process, by whatever name or class the call has come. All simulations, and `@sur
 events here. So this module needs no simpy, and works on Windows.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import shlex

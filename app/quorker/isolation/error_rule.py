@@ -3,8 +3,6 @@
 `quorker_sim.programs.verdict.errors` explains the rule.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import sysconfig

@@ -6,8 +6,6 @@ their own, because they get simulated files and sockets. Hosts, state machines a
 no substitute for what they try to reach, so a `Guard` simply stops them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

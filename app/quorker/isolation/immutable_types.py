@@ -8,8 +8,6 @@ The interpreter calls special methods such as `__init__` through *slots*, which 
 updates. For those, `set_attribute` clears the flag that makes the class immutable for a moment.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 from collections.abc import Generator, Mapping

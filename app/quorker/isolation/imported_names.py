@@ -1,7 +1,5 @@
 """Finds the modules that have imported a function by name, so that it can be replaced there too."""
 
-from __future__ import annotations
-
 import sys
 import types
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Defines the error of the third verdict, for runs that break nothing and prove nothing."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Final

@@ -9,8 +9,6 @@ has a function for each calling convention that just calls its first argument. S
 exchanged for one that points there, and the first argument for the switch.
 """
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Callable
 from contextlib import ExitStack

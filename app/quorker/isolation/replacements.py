@@ -1,7 +1,5 @@
 """Replaces functions of other modules while runs are under way, and puts them back afterwards."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Collection, Generator

@@ -6,8 +6,6 @@ such as `datetime.now`, which is a new object each time that somebody looks it u
 collector can list those objects. That is too slow for each run, so it happens once for a subject.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import sys

@@ -3,8 +3,6 @@
 Python keeps the time of its last such UUID in a global, which would connect hosts and runs.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import cache

@@ -4,8 +4,6 @@ Tasks run in members and worker processes, whose input is empty and whose output
 `quorker dev` tells them the path of its terminal, which it does not read itself.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import pdb  # noqa: T100

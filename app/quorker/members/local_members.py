@@ -4,8 +4,6 @@ Members never outlive the process that starts them: on Linux the kernel kills th
 standard input ends.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import signal

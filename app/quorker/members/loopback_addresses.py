@@ -4,8 +4,6 @@ Their ports are below the range from which the system picks ports for outgoing c
 process begins its search at a different port.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

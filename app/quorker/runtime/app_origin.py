@@ -5,8 +5,6 @@ importing the modules that built the App in the worker. Each App therefore remem
 and an `AppIdentity` by which both processes recognize it among the other Apps of the program.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import weakref

@@ -1,8 +1,6 @@
 """Keeps jobs and bulk changes from failing when nobody reads their output, as after a restart of
 the log collector."""
 
-from __future__ import annotations
-
 import errno
 import io
 import sys

@@ -1,7 +1,5 @@
 """Counts the CPUs that a process may use, which in a container are fewer than the machine has."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator

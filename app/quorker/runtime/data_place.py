@@ -5,8 +5,6 @@ directory would get an empty cluster of its own there, and nobody would run its 
 cluster needs an absolute path, or a working directory that holds the code of the App.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ this module reads the list of files that an installer records for each distribut
 no such list names, as in a checkout or an editable install, belongs to the project.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from importlib.metadata import distributions

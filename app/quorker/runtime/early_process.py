@@ -8,8 +8,6 @@ A process inherits its environment, user and limits at its start. If loading the
 of them in the worker, the early process is not used.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Reads what the environment says: the settings of a client, and the home directory in paths."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

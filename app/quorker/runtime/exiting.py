@@ -5,8 +5,6 @@ Python waits for all threads that are not daemons, and for those of executors, b
 `asyncio.to_thread`. Error trackers send their last events in `atexit` handlers, so those still run.
 """
 
-from __future__ import annotations
-
 import atexit
 import threading
 import time

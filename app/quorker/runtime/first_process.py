@@ -1,7 +1,5 @@
 """Fulfils the duties of a container's first process."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -4,8 +4,6 @@ This module imports neither a framework nor `quorker.contrib` unless the process
 framework, so other programs do not pay for it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

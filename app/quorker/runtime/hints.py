@@ -1,8 +1,6 @@
 """Suggests quorker's equivalent when code uses an attribute that only another task queue library
 has."""
 
-from __future__ import annotations
-
 from typing import Final, NoReturn
 
 _RECURRING: Final = "@app.recurring(...) above the task, or app.schedules.set(...)"

@@ -1,8 +1,6 @@
 """Finds and imports code: an App as `pkg.mod:app`, and the module or script of a task for worker
 processes."""
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import inspect

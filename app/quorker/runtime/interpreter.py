@@ -1,7 +1,5 @@
 """Finds the Python interpreter for new processes."""
 
-from __future__ import annotations
-
 import os
 import sys
 

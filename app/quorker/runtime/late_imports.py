@@ -5,8 +5,6 @@ use a stand-in from this module, which imports trio at its first use. There is a
 asyncio, which only some apps need.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Final

@@ -9,8 +9,6 @@ A reload is told apart by the top-level code that is running: each run of a modu
 notebook's cell has a new code object, or new global variables.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
 from contextlib import suppress

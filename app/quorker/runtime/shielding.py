@@ -1,7 +1,5 @@
 """Protects clean-up code on asyncio from cancellation, as a shielded scope does on trio."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

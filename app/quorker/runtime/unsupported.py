@@ -1,7 +1,5 @@
 """Refuses systems and patched modules with which quorker cannot work, and names the remedy."""
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from typing import Final

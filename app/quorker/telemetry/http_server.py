@@ -4,8 +4,6 @@ It answers GET and HEAD with one request for each connection. It asks for no sec
 bounds the number, size and duration of requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 """Defines metrics with names of OpenTelemetry's semantic conventions for messaging, which may
 change."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

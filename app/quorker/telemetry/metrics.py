@@ -4,8 +4,6 @@ To keep the number of time series bounded, each label has at most `LABELS_MAX` v
 contains the name of a job, host or session, or the text of an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from itertools import accumulate

@@ -4,8 +4,6 @@ Only a blocked event loop fails the liveness probe, because a restart fixes neit
 nor a full disk. The readiness probe says in one line why it fails.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress

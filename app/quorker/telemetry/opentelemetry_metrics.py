@@ -6,8 +6,6 @@ So a histogram is exported as three counters: `.bucket` with the attribute `le`,
 `.sum`.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Hands a registry to `prometheus-client`, which writes the text that Prometheus reads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -8,8 +8,6 @@ exporting its counters.
 The member goes on working during a long scrape, so its samples are not all from the same instant.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

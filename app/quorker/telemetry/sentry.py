@@ -8,8 +8,6 @@ for a worker process that has no Sentry client, has died or was killed at its ti
 This module never imports the SDK, so it costs nothing in an app without Sentry.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

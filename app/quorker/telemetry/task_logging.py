@@ -5,8 +5,6 @@ nothing if the root logger has a handler, so quorker removes its handler while t
 and puts it back only if the app has installed none.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

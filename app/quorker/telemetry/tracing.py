@@ -1,7 +1,5 @@
 """Traces with OpenTelemetry, from the code that enqueues a job to its attempts."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """Implements `app.testing()`, which gives an app an in-memory job store and a manual clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta

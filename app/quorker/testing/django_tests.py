@@ -4,8 +4,6 @@ Django swaps the database and the mail backend in tests. A real job would carry 
 database to workers of the real one.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,8 +1,6 @@
 """Changes which event loop and task seem to run in this thread, so that a test can run one event
 loop inside another."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """Implements the gateway to an in-memory store, which runs every request at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar

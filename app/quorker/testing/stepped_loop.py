@@ -9,8 +9,6 @@ clock may therefore jump only while every asyncio task is known to sleep, or to 
 or for other tasks. Otherwise it follows real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import selectors

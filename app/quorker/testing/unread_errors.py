@@ -5,8 +5,6 @@ would rule out tests of failures. So the verdict waits for the end of the test, 
 failures that the test has looked at.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

@@ -1,8 +1,6 @@
 """Defines aliases of `Any` for values whose types only the user's code knows. All other values are
 annotated with a real type, or with `object`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar
 

@@ -6,8 +6,6 @@ an annotation first needs it. That works alike for annotations in quotes, for
 `from __future__ import annotations`, and for lazy annotations.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Checks of option values. Errors are `InvalidInput` with the value and what to write."""
 
-from __future__ import annotations
-
 import getpass
 import math
 from collections.abc import Iterable, Mapping, Sequence

@@ -6,8 +6,6 @@ The work for each single value is then left to `map`, `==` and the libraries, wh
 C. A single value is a column of one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import chain, islice, repeat
 from operator import attrgetter

@@ -18,8 +18,6 @@ warning in these cases:
   on a model as it has received it.
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ annotation may differ after a deploy. No detail changes what earlier releases re
 The value and its data are walked together by columns (`columns.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, MutableSet
 from collections.abc import Set as AbstractSet
 from contextlib import suppress

@@ -5,8 +5,6 @@ on which member of a union it chose. So this module is part of the format of ste
 it returns must never change. `tests/released/sleeping/` checks it against the releases themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar

@@ -11,8 +11,6 @@ The data is the first of two entries with the same key, so that its error does n
 Classes are recognized by their names, because freezegun replaces `datetime` in every module.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Converts exceptions to text of bounded length, which the store keeps with a failed attempt."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Sequence
 from types import FrameType, TracebackType

@@ -11,8 +11,6 @@ The header has these kinds of words:
 * `+unique` and `+limit` say that a key has no hidden argument (see `queries.hidden_keys`).
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping, Sequence
 from typing import Final

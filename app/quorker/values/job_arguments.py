@@ -7,8 +7,6 @@ Such a job is postponed by 1 to 30 seconds, up to 120 times, and then the attemp
 log and the worker's log name the mismatch, and Sentry gets no event.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from types import FunctionType
 from typing import Final

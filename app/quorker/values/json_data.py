@@ -3,8 +3,6 @@
 Unlike in Django, bytes stay bytes, and form data must not lose values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

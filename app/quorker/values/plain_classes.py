@@ -5,8 +5,6 @@ Plain data stays plain for a subclass, because text must not become a `SafeStrin
 sender marks each object that has the annotated class, and the receiver rebuilds only those.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections import defaultdict
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Makes the text of jobs and users safe to print in terminals, logs and pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

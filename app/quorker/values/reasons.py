@@ -7,8 +7,6 @@ type declares them as fields. Raise them `from None`, because the traceback
 would show the original error.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final

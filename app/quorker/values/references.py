@@ -4,8 +4,6 @@ A reference names a file below the folder of `App(large_values=...)`, with its s
 never names the folder itself, so a job cannot make a process read from any other place.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple, Self
 

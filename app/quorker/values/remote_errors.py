@@ -6,8 +6,6 @@ the worker builds a stand-in. The stand-in has the same class name, message, not
 frames, but is no instance of the real class, and its frames have no local variables.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Generator, Sequence
 from contextlib import suppress

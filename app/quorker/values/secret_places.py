@@ -12,8 +12,6 @@ A place is unknown if no worker has published it, or if it belongs to a class th
 not know. An edit may change what such a place already shows, but may not fill it.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field

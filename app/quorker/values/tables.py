@@ -11,8 +11,6 @@ A list of bare datetimes is not compressed. If the details still do not fit, the
 without them, unless that would change it.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from collections.abc import Callable

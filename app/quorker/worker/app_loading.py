@@ -12,8 +12,6 @@ Whatever these modules configure, such as logging or an error tracker, is then c
 worker process too.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ cancelled job has a grace period only if it held no limit or key, and only while
 The worker itself keeps the slot occupied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

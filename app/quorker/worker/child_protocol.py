@@ -33,8 +33,6 @@ A worker process has a second pipe to its worker, the bell. In a run whose outco
 writes one byte to the bell before the first frame that is not "gathered".
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Awaitable, Sequence
 from functools import partial

@@ -11,8 +11,6 @@ connection read each other's replies, so any other open connection prevents the 
 Neither library is imported here.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import socket

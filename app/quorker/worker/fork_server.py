@@ -8,8 +8,6 @@ pipe, and later its exit code. The process keeps that pipe open too, so the work
 any case.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import select

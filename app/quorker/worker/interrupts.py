@@ -6,8 +6,6 @@ this process signals the main thread until the handler has raised. The worker ki
 afterwards, so an interrupt never reaches a later job.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -11,8 +11,6 @@ errors waiting can fix, so all errors are treated alike, and only times decide:
   less and less often, and still fails in the end.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -12,8 +12,6 @@ steps stay only while its records refer to them. Otherwise a job that restarts r
 its old files forever.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 from urllib.parse import unquote

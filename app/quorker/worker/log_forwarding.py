@@ -7,8 +7,6 @@ records of that logger through its pipe. Loggers that the app's imports have con
 alone.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

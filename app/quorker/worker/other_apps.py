@@ -11,8 +11,6 @@ connection:
 3. Otherwise the request is refused with `NotConnected`.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Mapping

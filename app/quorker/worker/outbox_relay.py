@@ -12,8 +12,6 @@ A relay has a thread of its own. A database that hangs therefore blocks neither 
 which renews the leases, nor a slot.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

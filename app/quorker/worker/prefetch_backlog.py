@@ -15,8 +15,6 @@ attempt is counted. If a worker process dies, only the job that was running uses
 guide to workers lists the jobs that are never prefetched.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import deque

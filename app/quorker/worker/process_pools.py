@@ -12,8 +12,6 @@ kinds of processes outlive a job:
 Jobs that change nothing keep both.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import threading

@@ -4,8 +4,6 @@ Debug servers start the app in a child process. Their own process keeps the code
 so it must leave jobs to the child.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from typing import Final, Protocol

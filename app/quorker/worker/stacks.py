@@ -5,8 +5,6 @@ runs elsewhere, so the code that waits for it adds its stack to that exception a
 process prints its stack with `faulthandler`, which works even while C code keeps the GIL.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -7,8 +7,6 @@ again in another one, under the same lease, and passes it the failure of that tr
 reaches the step, and handles the failure like any exception of the step.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress

@@ -6,8 +6,6 @@ short job, and few jobs are ever cancelled. So the jobs of one runner reuse a sc
 waits in a timer that all runners share until it may be needed.
 """
 
-from __future__ import annotations
-
 import math
 from types import TracebackType
 from typing import Self

@@ -1,8 +1,6 @@
 """Implements the worker's side of the watchdog: it sends deadlines to the watchdog process, and
 reads which worker processes the watchdog has killed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

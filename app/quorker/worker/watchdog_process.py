@@ -6,8 +6,6 @@ milliseconds. A thread or timer in the worker processes would not do: C code can
 interpreter, and tasks may use the timer themselves.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import select

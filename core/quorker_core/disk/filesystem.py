@@ -4,8 +4,6 @@
 unsynced writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple, NoReturn, Protocol, TypeVar
 

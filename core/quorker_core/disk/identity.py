@@ -1,8 +1,6 @@
 """Reads and writes the IDENT file, which names the cluster, node and id of a data directory and is
 checked at each start."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from dataclasses import dataclass

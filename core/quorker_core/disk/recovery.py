@@ -13,8 +13,6 @@ gets its name once its first batch is durable. A valid last batch that is not pr
 not store.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace

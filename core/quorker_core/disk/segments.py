@@ -4,8 +4,6 @@ A new segment is filled with zeros under a temporary name. It gets its real name
 first batch are durable: a named segment without them is damaged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ The member has no vote until it has caught up (`quorker_core.raft.rejoin`). No f
 Before the first file is renamed, the state slots record that data may be lost.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

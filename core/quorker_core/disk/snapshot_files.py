@@ -9,8 +9,6 @@ A file is written under a temporary name, synced and renamed, and verified at ea
 is used only once the log names it, and is removed when two newer snapshots are durable.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable, Iterator, Sequence

@@ -7,8 +7,6 @@ lost data is stored in both slots, and not in the log. One slot and the log are 
 (docs/decisions/0004).
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from dataclasses import dataclass

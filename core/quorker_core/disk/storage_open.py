@@ -4,8 +4,6 @@ The IDENT file is written last: without it, a directory was never used, or is da
 changed before the whole log is checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -11,8 +11,6 @@ of the record before, so records form a chain. A batch ends with a COMMIT, which
 state. A SEAL after it says that its fsync returned. `recovery` decides how much of a log to trust.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Manages one member's history: writes and removes records, and tracks the gaps."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

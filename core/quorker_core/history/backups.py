@@ -6,8 +6,6 @@ record, and is not in the copy of the store either. So `HistoryCopy` keeps such 
 sent them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

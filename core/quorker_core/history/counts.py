@@ -5,8 +5,6 @@ number of jobs. But a member can count only what it has. While its history has g
 read, `statistics` says how many jobs are `uncertain`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Defines what the history needs from a database: SQLite in production, a fake in the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 

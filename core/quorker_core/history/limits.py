@@ -10,8 +10,6 @@ tombstone has no older record either, which tells a member that copies from it t
 records may be outdated (decision 179).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Names the queries about the history, which a member answers instead of its job store."""
 
-from __future__ import annotations
-
 from typing import Final
 
 STATUS_QUERY: Final = "history_status"

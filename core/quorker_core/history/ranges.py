@@ -4,8 +4,6 @@ A set usually has one or two ranges. But each deleted or requeued job splits the
 that is still copying the history, so no function here may take quadratic time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from operator import itemgetter

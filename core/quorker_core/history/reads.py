@@ -7,8 +7,6 @@ temporary tables that hold them. So an answer looks the same wherever its jobs w
 checks that for every query, in `oracles/history_answers.py`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice

@@ -1,8 +1,6 @@
 """Builds the `RecallJobs` command that a member submits when a client's command needs jobs from the
 history. See `jobs/history/recall.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

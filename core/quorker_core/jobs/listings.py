@@ -5,8 +5,6 @@ them, or when many jobs have changed, so a job that finishes quickly is usually 
 under its final state.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable
 from typing import TypeAlias

@@ -1,8 +1,6 @@
 """Adds the commands of features to those that the kernel has due (`kernel/due.py`), and handles
 the digests that the leader publishes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from quorker_core.jobs.commands.catalogue import AdvanceRecurring, ClaimDigest, SetLimits, Wire, encode

@@ -1,7 +1,5 @@
 """Names the hashes that a restore changes. Clients import this without the code of a member."""
 
-from __future__ import annotations
-
 from typing import Final
 
 RESTORE_KEY: Final = "quorker:restore"  # has the fields of `RestoreMark`

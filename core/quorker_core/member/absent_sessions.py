@@ -8,8 +8,6 @@ A session without slots may have a command in flight that gives it some: its sub
 command if it is suspended. So it is suspended too, by a command that follows its own in the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ lies between when this member sent the command and when it got the reply. A memb
 differs records the difference in the replicated state, so that every member can report it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

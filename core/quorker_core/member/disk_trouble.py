@@ -1,7 +1,5 @@
 """Decides when a member's disk counts as slow, and how a leader frees a full disk (decision 33)."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Final

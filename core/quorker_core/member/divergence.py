@@ -5,8 +5,6 @@ therefore receive the same claims in the same order. Each member compares them w
 and the result is not replicated.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final

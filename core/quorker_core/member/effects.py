@@ -1,7 +1,5 @@
 """Defines what a replica asks its driver to do, in order, besides the effects of Raft."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypeAlias
 

@@ -8,8 +8,6 @@ The estimate only decides where the leader ends an entry. It is not replicated, 
 any version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

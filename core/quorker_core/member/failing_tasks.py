@@ -10,8 +10,6 @@ jobs of a thousand then look exactly like ten of ten. So the memory only yields 
 the history confirms or clears.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice

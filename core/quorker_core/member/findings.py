@@ -9,8 +9,6 @@ Findings are observations. They are not replicated and change nothing, so a new 
 `store_health.py` detects those about jobs, `quorker_transport.member.health` those about members.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -10,8 +10,6 @@ which a restored cluster would begin (`restore.py`). The log index itself does n
 store keeps the difference in `token_offset`. A cluster that is upgraded keeps counting as before.
 """
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.kernel.state import EPOCH_MAX, IDENTITY_BYTES
 from quorker_core.jobs.levels import LEVELS

@@ -1,7 +1,5 @@
 """Describes the findings about one member's history: a gap, and failed jobs that it has removed."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.member.findings import FAILED_JOBS_REMOVED, HISTORY_GAP, Finding

@@ -9,8 +9,6 @@ Tools such as `quorker backup` do not have the user's class. They use `SavedMach
 the packed state and the commands that follow it. A member applies those when it loads the state.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

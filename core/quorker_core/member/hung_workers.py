@@ -9,8 +9,6 @@ recognizes that worker (decision 69). The commands are ordinary ones, so they ne
    has its own group, because an overloaded leader or a full disk accepts only the first two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ Only the member that appended an entry as the leader counts its jobs, so no job 
 when the leader changes. A restarted member does not count the entries that it replays.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import groupby
 from typing import Final

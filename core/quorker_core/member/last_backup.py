@@ -4,8 +4,6 @@ The program that takes a backup writes these fields into a hash of the store onc
 complete. A hash needs no format level, so the record also works during an upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

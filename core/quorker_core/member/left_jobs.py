@@ -7,8 +7,6 @@ a failure, so no other finding shows it. The workers that have left a job are in
 A check examines at most `SAMPLE_JOBS` jobs, which are spread evenly over those that are put off.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import Final

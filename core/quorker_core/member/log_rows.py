@@ -3,8 +3,6 @@
 Arguments and results of jobs are left out: they are large, and may be secret.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final

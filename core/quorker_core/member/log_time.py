@@ -3,8 +3,6 @@
 Each entry with commands for the job store begins with the log time and wall time of its batch.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from quorker_core import packing

@@ -6,8 +6,6 @@ all that from the job store, so these rules exist only once. It passes `MachineC
 machine, and refuses the commands of job clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial

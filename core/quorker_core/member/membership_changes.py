@@ -5,8 +5,6 @@ that changes the configuration also writes its row, so each member has both or n
 first change there is no table: members use the addresses given at their start.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ dead connection, or if a snapshot took the member past its entry. Grants of jobs
 the store again. The other notices follow from comparing the store with what the client had before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice

@@ -5,8 +5,6 @@ until it returns. Its streaming decoder instead stops at the end of each piece, 
 send heartbeats in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain

@@ -1,8 +1,6 @@
 """Tracks reads and waits at one member. It decides when the state is new enough to answer, and how
 stale an answer may be."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ at that index differs after the restart, the member has answered some command di
 have lost jobs. A cluster of one has no other way to notice that.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from quorker_core.jobs.commands.outcome import ApplyResult

@@ -18,8 +18,6 @@ members of the old cluster or of another restore. The restored cluster also gets
 because the old cluster may still be running.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Detects the findings about tenants and limit keys, whose jobs are refused or do not start."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorker_core.jobs.queries.hidden_keys import shown_limit_key

@@ -1,7 +1,5 @@
 """Stops a member: releases the jobs and locks of its process, then hands leadership over."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final, Protocol
 

@@ -3,8 +3,6 @@
 Their connections time out much later. The status and the shutdown use this, but Raft does not.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.raft.core import Raft

@@ -1,8 +1,6 @@
 """Decides when a replica saves a snapshot, and how much of its log it keeps in memory (decision
 14)."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, Protocol
 

@@ -5,8 +5,6 @@ sessions carry them as opaque bytes, so nothing between a client and a machine d
 shape. `machine_store` runs a machine inside a member.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ are estimated from samples, and each kind names at most `SUBJECTS_MAX` queues, t
 Queues take turns; see `QueueRotation`.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice

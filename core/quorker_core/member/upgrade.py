@@ -10,8 +10,6 @@ that one by itself, whatever operators hold and whoever is connected. For a new 
 no previous version, it is the highest level that all members met so far support (decision 148).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.capacity import LEVEL_KEY

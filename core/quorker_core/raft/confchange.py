@@ -7,8 +7,6 @@ The kinds of step and of transition, and the four lists of a configuration, are 
 Raft library.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum

@@ -1,7 +1,5 @@
 """Defines what a member starts with: its settings, and what its disk held."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

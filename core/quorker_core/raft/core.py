@@ -6,8 +6,6 @@ as `effects` demands. There is no clock, randomness, I/O or re-entry, and no mes
 raises.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

@@ -10,8 +10,6 @@ A driver drains them in order and obeys four rules:
 4. A driver never calls the core while it performs an effect.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TypeAlias
 

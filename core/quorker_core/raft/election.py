@@ -7,8 +7,6 @@ Where pre-vote and check-quorum leave open how to treat a message of another ter
 as etcd's Raft library does.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

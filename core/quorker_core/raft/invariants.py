@@ -4,8 +4,6 @@ violations, but does not stop the member.
 The simulator and the tests call this after every step. The simulator itself checks the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TypeAlias
 

@@ -7,8 +7,6 @@ change may be pending, a new leader assumes that one is, and no member campaigns
 change that it has not applied.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from quorker_core.raft import confchange, reads, replication

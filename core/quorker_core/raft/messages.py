@@ -3,8 +3,6 @@
 Node ids are positive integers; 0 means "nobody".
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final, TypeAlias
 

@@ -5,8 +5,6 @@ index `stable`. Truncating the log lowers `stable` at once. It also limits how f
 flight can raise `stable`, so that a late acknowledgement of overwritten entries has no effect.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from typing import Final

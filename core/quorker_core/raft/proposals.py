@@ -3,8 +3,6 @@
 Only the proposer's own member answers (`Accepted`, `Dropped`); a forwarded proposal gets no answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorker_core.raft import confchange, membership, replication

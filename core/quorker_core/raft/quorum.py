@@ -4,8 +4,6 @@ A quorum is a set of members that may decide for the cluster: a majority of the 
 joint configuration also a majority of the outgoing voters (§6).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum

@@ -7,8 +7,6 @@ all reads up to that number, so a repeated or late one never confirms a newer re
 This numbering is a design of etcd's Raft library.
 """
 
-from __future__ import annotations
-
 from quorker_core.raft.effects import DropReason, ReadFailed, ReadReady
 from quorker_core.raft.messages import NOBODY, ForwardRead, NodeId, ReadResponse, RejoinResponse
 from quorker_core.raft.quorum import joint_committed_index

@@ -12,8 +12,6 @@ that got the forgotten vote is then among them, so this member adopts the highes
 treats its vote in that term as already given.
 """
 
-from __future__ import annotations
-
 from quorker_core.raft import reads
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, RejoinRequest, RejoinResponse

@@ -3,8 +3,6 @@
 `state` switches between the roles. Whatever a role has promised ends when its record is discarded.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, TypeAlias

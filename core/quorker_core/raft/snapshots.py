@@ -3,8 +3,6 @@
 Raft sees only the metadata of a snapshot. The driver moves, verifies and installs the bytes.
 """
 
-from __future__ import annotations
-
 from quorker_core.raft import confchange, rejoin
 from quorker_core.raft.confchange import ConfigRefusedError
 from quorker_core.raft.effects import InstallState, Truncated

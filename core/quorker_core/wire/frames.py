@@ -6,8 +6,6 @@ shared secret: HMAC-SHA256 over a sequence number, length, kind and payload, cut
 direction has its own key. So no frame can be changed, replayed, dropped, reordered or reflected.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 from collections.abc import Iterable

@@ -17,8 +17,6 @@ that is partly sent.
 The client's first confirmation, of 0 bytes, precedes all grants, and measures the round trip.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

@@ -8,8 +8,6 @@ Most appends carry one plain entry of the leader's term, so the head already say
 protocol version 4, the rest of such a message is only the entry's data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import fields
 from operator import attrgetter
@@ -83,9 +81,8 @@ _PLAIN_FIELDS: Final[dict[type[Message], Callable[[Message], tuple[int, ...]]]] 
 _APPEND_FIELDS: Final[Callable[[AppendEntries], tuple[int, ...]]] = attrgetter(
     "sender", "to", "term", "previous_index", "previous_term", "commit_index", "session", "flight"
 )
-_PLAIN_TYPES: Final[dict[int, tuple[type, ...]]] = {
-    kind: tuple(bool if field.type == "bool" else int for field in fields(cls))
-    for kind, cls in _PLAIN.items()
+_PLAIN_TYPES: Final[dict[int, tuple[object, ...]]] = {
+    kind: tuple(field.type for field in fields(cls)) for kind, cls in _PLAIN.items()
 }
 
 

@@ -7,8 +7,6 @@ initial state; the last one says why the recording ended, unless the process was
 `quorker_sim.stories.recordings.replay` replays a file.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass

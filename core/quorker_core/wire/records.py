@@ -4,8 +4,6 @@ By default the library accepts extension types, duplicate keys, NaN and a thousa
 nesting, and a small malicious message can keep it busy for seconds.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -14,8 +14,6 @@ each node also saves the identities that it has admitted as rejoining. A rejoin 
 every member, so all of them have saved the identity before the member votes again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Final

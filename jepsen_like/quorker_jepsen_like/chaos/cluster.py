@@ -1,7 +1,5 @@
 """Runs three members whose power can fail, and which can be replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final

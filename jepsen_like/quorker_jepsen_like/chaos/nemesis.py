@@ -1,7 +1,5 @@
 """Draws a list of faults from a seed, and injects them one after the other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum

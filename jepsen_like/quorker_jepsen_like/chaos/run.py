@@ -6,8 +6,6 @@ Each run keeps its history, logs, data and report in a new directory. Exit code 
 guarantee was broken, or that the cluster did not recover.
 """
 
-from __future__ import annotations
-
 from quorker_sim.cases.subjects import JobsOnCore
 
 if __name__ == "__main__":

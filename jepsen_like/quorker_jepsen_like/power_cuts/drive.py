@@ -1,7 +1,5 @@
 """Models a drive with a volatile write cache."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from random import Random

@@ -1,8 +1,6 @@
 """Defines what the guest reports to the host. Each event is one line on the guest's console, which
 also carries the log of the members."""
 
-from __future__ import annotations
-
 import json
 import os
 from enum import StrEnum, auto

@@ -4,8 +4,6 @@ This machine's apt configuration says where Debian's packages come from. They ar
 a folder, so nothing is installed on this machine, and none of their scripts runs.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

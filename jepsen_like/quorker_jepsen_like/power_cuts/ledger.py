@@ -1,7 +1,5 @@
 """Keeps what the guest was promised before each cut, and judges what the guest finds afterwards."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections import Counter

@@ -1,7 +1,5 @@
 """Starts the guest as a process without a network device, and kills it."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Lists the rounds of the campaign. Each begins with new drives, and boots again after each cut."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto

@@ -6,8 +6,6 @@ acknowledges meanwhile cannot depend on a later flush, so it must survive too. T
 pause only decides how much the rig demands: on a busy machine it demands less, and never too much.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from dataclasses import dataclass

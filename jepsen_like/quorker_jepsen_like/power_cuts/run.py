@@ -7,8 +7,6 @@ campaign needs root on Debian. A seed fixes the moments of the cuts, but not the
 a round that fails keeps its drives as images.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -7,8 +7,6 @@ See "Split Virtqueues" and "Block Device" in the specification of virtio 1.1. Th
 only what the kernel's drivers `virtio_uml` and `virtio_blk` need.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import socket

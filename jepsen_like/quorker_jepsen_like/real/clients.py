@@ -4,8 +4,6 @@ Proposals of bare Raft members become jobs and register writes in turn. Reads ar
 of these registers.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence

@@ -1,7 +1,5 @@
 """Runs members whose links, clocks and disks can fail, and which can be added and removed."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Puts the counts of a scenario's simulated run beside those of its run on real processes."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

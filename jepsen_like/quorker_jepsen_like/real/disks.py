@@ -1,7 +1,5 @@
 """Breaks the disks of real members, and damages their files in the simulator's ways."""
 
-from __future__ import annotations
-
 import math
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Makes the final checks of a cluster whose faults have ended."""
 
-from __future__ import annotations
-
 import trio
 
 from quorker.demo.ledger import read_ledger

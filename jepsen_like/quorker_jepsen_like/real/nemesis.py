@@ -3,8 +3,6 @@
 It makes the same random choices as the simulator, so a fault affects the same links in both.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Converts the times of a scenario to real time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Generator
 from contextlib import contextmanager

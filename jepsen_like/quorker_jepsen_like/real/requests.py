@@ -1,8 +1,6 @@
 """Performs the operations on batches, recurring jobs and the storage API, and sends malformed
 commands. `verdict.py` checks their outcomes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Gives real members the settings of a case."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 from quorker_core.jobs.commands.catalogue import SetLimits

@@ -1,7 +1,5 @@
 """Tells the faults, leaders, leases and reads of a run on real processes."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,8 +1,6 @@
 """Checks the guarantees after a run: compares what the clients were told with the store's jobs and
 with the runs that the workers recorded."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Gives a new cluster the past of an old one, and checks later that nothing of it is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

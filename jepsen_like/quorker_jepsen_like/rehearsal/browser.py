@@ -1,7 +1,5 @@
 """Sends HTTP requests to the dashboard, as a browser and as a program with the token."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The hosts are addresses of the loopback network. The manual's 10.0.0.4:7701 and 
 stand for the address of member 4, or for that of host 4 if there is no such member.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Makes the secret and the TLS files of each machine, as an administrator would."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta

@@ -4,8 +4,6 @@ The imports take most of the time of a short command. A request is a line of JSO
 and the answer is a line with the exit code.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -5,8 +5,6 @@ reported until a procedure has it. `left_out_in_source` reads the procedures wit
 `uncalled` checks after a whole run that the calls were really made.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

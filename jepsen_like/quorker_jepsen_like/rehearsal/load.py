@@ -1,7 +1,5 @@
 """Enqueues a few jobs a second, and compares them with the ledger that the worker writes."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count

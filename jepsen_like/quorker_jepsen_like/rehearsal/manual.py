@@ -5,8 +5,6 @@ begins with `quorker` or `mv`. Lines that only control the shell's jobs are left
 rehearsal starts and stops its own processes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path

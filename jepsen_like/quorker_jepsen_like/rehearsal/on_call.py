@@ -1,7 +1,5 @@
 """Defines what a procedure is, and the operator who carries it out."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Carries out the procedures of docs/operate/, and the runbook's sections that lead there."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from functools import partial

@@ -1,7 +1,5 @@
 """Calls every HTTP route: the API, the pages of the dashboard, and the probes of the worker."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -28,8 +28,6 @@ The rehearsal checks these conditions:
 * The sleeping jobs finish at the end, and no log has an unexpected traceback.
 """
 
-from __future__ import annotations
-
 if __name__ == "__main__":
     from quorker_jepsen_like.extras import exit_without_simulator
 

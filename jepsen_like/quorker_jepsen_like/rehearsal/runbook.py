@@ -1,8 +1,6 @@
 """Provokes the findings of docs/runbook.md about members, disks, the store and jobs, and ends them
 with the printed remedies. Where a finding needs broken hardware, only the commands are run."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Runs commands: short ones to their end, and services in the background."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -3,8 +3,6 @@
 The last release must be able to run that copy, so it uses nothing newer.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import trio

@@ -1,7 +1,5 @@
 """The audit trail has the changes that happened, and never stands in their way."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Deleted jobs are restored singly and in bulk, in whatever order they are found."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import asynccontextmanager, nullcontext
 from unittest.mock import DEFAULT, Mock

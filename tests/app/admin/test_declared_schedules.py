@@ -1,7 +1,5 @@
 """Recurring jobs follow the newest code that is running."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import asynccontextmanager
 from datetime import date

@@ -1,7 +1,5 @@
 """Processes without the code of a task learn its parameters and options from the cluster."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Enqueueing by name refuses a task only if all workers announced their tasks and none has it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 

@@ -1,7 +1,5 @@
 """Lists come in pages, and answers say when they may be old."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

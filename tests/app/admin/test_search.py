@@ -1,7 +1,5 @@
 """Job searches, bulk changes and `quorker tail`, on an in-memory store."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """What is typed into the search box."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

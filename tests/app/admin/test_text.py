@@ -1,7 +1,5 @@
 """Every value that the store accepts can be displayed."""
 
-from __future__ import annotations
-
 import json
 
 import msgpack

@@ -4,8 +4,6 @@ Each ends with the documented exit code and a message that names both sides; non
 Mistakes in a single option are tested with their commands.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

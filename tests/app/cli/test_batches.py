@@ -1,7 +1,5 @@
 """`quorker batch` on a real node."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Generator
 from pathlib import Path

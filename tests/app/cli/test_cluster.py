@@ -1,7 +1,5 @@
 """`quorker store set` refuses invalid limits. `test_three_members.py` tests valid ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker.cli import main

@@ -1,7 +1,5 @@
 """`quorker wal` describes a data directory."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`quorker member` on real processes, while clients enqueue."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Options from the command line, the environment and quorker.toml."""
 
-from __future__ import annotations
-
 import subprocess
 from functools import partial
 from pathlib import Path

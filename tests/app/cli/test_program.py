@@ -1,7 +1,5 @@
 """Output and exit codes of commands, against a real node."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

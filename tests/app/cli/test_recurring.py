@@ -1,7 +1,5 @@
 """`quorker cron` on a real node."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

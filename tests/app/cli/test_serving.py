@@ -1,7 +1,5 @@
 """A node stops gracefully at the first signal and at once at the second."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

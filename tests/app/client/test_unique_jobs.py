@@ -1,7 +1,5 @@
 """What `enqueue` tells about unique keys, and about mistakes with them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Web servers with four worker processes that open `app.node(...)` on the same directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

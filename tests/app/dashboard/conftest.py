@@ -1,7 +1,5 @@
 """A cluster of one with its dashboard, and a browser without JavaScript."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field

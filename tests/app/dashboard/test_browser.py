@@ -1,7 +1,5 @@
 """The pages in a real browser."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """Every page in a browser: no errors, no faults of accessibility, and nothing cut off on phones."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

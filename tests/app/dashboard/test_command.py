@@ -1,7 +1,5 @@
 """`quorker dashboard` as a process."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

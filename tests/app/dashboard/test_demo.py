@@ -1,7 +1,5 @@
 """`make dashboard-demo`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

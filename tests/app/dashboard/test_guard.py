@@ -1,7 +1,5 @@
 """Who may use the dashboard."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

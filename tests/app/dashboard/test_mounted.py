@@ -1,7 +1,5 @@
 """The dashboard inside a web app."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import subprocess

@@ -1,7 +1,5 @@
 """A number on a page is exact or says that it is not, and a page says when its data is old."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import replace

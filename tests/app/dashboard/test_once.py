@@ -1,7 +1,5 @@
 """Every form applies once, and only to the state that its page showed."""
 
-from __future__ import annotations
-
 import re
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Pages that many browsers keep open."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

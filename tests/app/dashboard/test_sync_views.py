@@ -1,7 +1,5 @@
 """Flask and Django (`quorker.contrib.django_dashboard`) serve the dashboard behind real servers."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The dashboard of three members, of which one stops."""
 
-from __future__ import annotations
-
 import httpx2
 import pytest
 

@@ -1,7 +1,5 @@
 """`quorker demo`: its verdict, its ledger, and a small run."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

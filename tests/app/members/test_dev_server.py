@@ -1,7 +1,5 @@
 """`quorker dev` reloads edited code."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

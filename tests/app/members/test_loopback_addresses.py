@@ -1,7 +1,5 @@
 """An address reserved for a member is not given to another process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Reads the pages of members and workers."""
 
-from __future__ import annotations
-
 import http.client
 from collections.abc import Awaitable, Callable
 

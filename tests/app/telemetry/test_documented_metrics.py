@@ -1,7 +1,5 @@
 """docs/reference/metrics.md has each metric, with its labels."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """/livez and /readyz of real members and clients."""
 
-from __future__ import annotations
-
 import http.client
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The HTTP server with good, bad and slow requests."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager
 

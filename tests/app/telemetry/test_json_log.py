@@ -1,7 +1,5 @@
 """`--log-format json`: lines of processes that run jobs."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

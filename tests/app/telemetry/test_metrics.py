@@ -1,7 +1,5 @@
 """/metrics of real members and workers, read by the parser of `prometheus-client`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path

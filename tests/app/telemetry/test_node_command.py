@@ -1,7 +1,5 @@
 """`quorker node --http`, in processes of its own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

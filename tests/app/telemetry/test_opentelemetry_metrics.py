@@ -1,7 +1,5 @@
 """The metrics of a member, as the OpenTelemetry SDK reads them."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

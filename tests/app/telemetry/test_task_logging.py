@@ -1,7 +1,5 @@
 """Log records of failed jobs, with Python's default logging."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

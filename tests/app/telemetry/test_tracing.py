@@ -1,7 +1,5 @@
 """Traces from the code that enqueues a job to its attempts, as OpenTelemetry records them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

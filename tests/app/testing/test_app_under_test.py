@@ -1,7 +1,5 @@
 """`app.testing()` runs jobs on request, on a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

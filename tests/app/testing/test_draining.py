@@ -1,7 +1,5 @@
 """In `app.testing()`, a trio task may give work to a thread, which takes real time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

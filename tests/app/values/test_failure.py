@@ -1,7 +1,5 @@
 """Exceptions are stored as text of limited size."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

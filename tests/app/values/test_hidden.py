@@ -1,7 +1,5 @@
 """Arguments that people do not see."""
 
-from __future__ import annotations
-
 import json
 import stat
 import traceback

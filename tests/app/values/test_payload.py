@@ -1,7 +1,5 @@
 """Encoding of arguments and results. Errors name the unsupported value."""
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from typing import Any

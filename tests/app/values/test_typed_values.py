@@ -1,7 +1,5 @@
 """Arguments and results are converted to the types of a task's annotations."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Sync tasks that leave transactions open, in their worker process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import django

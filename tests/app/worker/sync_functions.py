@@ -1,7 +1,5 @@
 """Sync functions for tests of worker processes, which import them from here."""
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import decimal

@@ -1,7 +1,5 @@
 """Async tasks on an asyncio loop: results, errors, cancellation, timeouts and calls to quorker."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

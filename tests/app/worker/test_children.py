@@ -1,7 +1,5 @@
 """Worker processes: results, errors, crashes and cleanup."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -1,7 +1,5 @@
 """An isolated member stops its jobs at its own deadline, before other workers get them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

@@ -1,7 +1,5 @@
 """How workers treat jobs that are stopped, returned or crash them, wherever functions run."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An async task that blocks the event loop is logged; one that waits is not."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

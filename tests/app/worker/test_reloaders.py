@@ -1,7 +1,5 @@
 """Reloaders of web frameworks start the app in a child process, which alone runs jobs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

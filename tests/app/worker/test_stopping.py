@@ -1,7 +1,5 @@
 """`is_cancelled` and `is_shutting_down` in threads, event loops and worker processes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

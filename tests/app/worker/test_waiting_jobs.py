@@ -1,7 +1,5 @@
 """Jobs that wait for other jobs do not keep them from running."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

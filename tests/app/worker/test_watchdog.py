@@ -1,7 +1,5 @@
 """Sync functions stop at their timeout and with their lease even if their node is frozen."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import AsyncGenerator

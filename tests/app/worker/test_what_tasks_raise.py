@@ -1,7 +1,5 @@
 """Any exception of a task fails its job, even SystemExit. Only a real Ctrl-C ends the program."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Workers: results, failures, retries, timeouts, cancellation and shutdown."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

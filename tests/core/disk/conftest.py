@@ -1,8 +1,6 @@
 """A member's storage on a file system that loses unsynced writes, with small segments and an
 oracle."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

@@ -5,8 +5,6 @@ crash may leave there (all of them, or a sample where there are too many), recov
 on.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The oracle is a ledger of acknowledged data. Only an unsealed last batch may be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import combinations

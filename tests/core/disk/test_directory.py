@@ -1,7 +1,5 @@
 """Real data directories: one process at a time, private files, clear errors."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

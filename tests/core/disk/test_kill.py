@@ -1,7 +1,5 @@
 """A real process that is killed repeatedly during writes loses no acknowledged data."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

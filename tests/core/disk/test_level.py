@@ -1,8 +1,6 @@
 """A directory stores the level that it needs: versions that do not support it refuse it
 unchanged."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.disk.identity import Identity

@@ -1,7 +1,5 @@
 """Files whose contents are wrong although their checksums are right, and leftovers of crashes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """Each rule of recovery, and bytes that no crash would write."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from zlib import crc32

@@ -1,8 +1,6 @@
 """After damage, a member of a larger cluster rejoins with an empty log and no vote, and keeps all
 files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Batches, seals, snapshots and compaction of the storage, and what it refuses."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 

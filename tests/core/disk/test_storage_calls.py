@@ -1,7 +1,5 @@
 """Calls that a member's storage gets rarely or never: repeated, overtaken or without effect."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`quorker wal` describes a directory without changing it."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.disk.storage_open import describe_storage

@@ -1,7 +1,5 @@
 """No call succeeds after the first failure, but a full disk is only reported."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from dataclasses import dataclass

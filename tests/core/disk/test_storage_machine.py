@@ -1,7 +1,5 @@
 """Random operations, stops and crashes: the storage always agrees with a simple model."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Wraps a storage and records each write that it was given."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorker_core.disk.storage import LogStorage

@@ -1,7 +1,5 @@
 """Ended jobs are evicted for new ones, and names that nothing uses are forgotten."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.capacity import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY, SURPLUS_MAX

@@ -8,8 +8,6 @@ The files of released levels never change: each change of behaviour gets a new l
 rewrites its file. `recorded_log.bin` is a log that every later version must read.
 """
 
-from __future__ import annotations
-
 import ast
 import difflib
 import os

@@ -1,7 +1,5 @@
 """The same log gives the same bytes on every replica, in every process, after any restore."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The state machine: any bytes are safe to apply, and tokens only increase."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache

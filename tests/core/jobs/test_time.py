@@ -1,7 +1,5 @@
 """Leases, locks and expiry use log time, schedules use wall time, and neither goes back."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.batch import encode_entry, encode_group

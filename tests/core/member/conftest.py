@@ -1,7 +1,5 @@
 """Three members in memory with a perfect network, instant disks and a manual clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any

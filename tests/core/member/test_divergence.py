@@ -1,7 +1,5 @@
 """Members compare digests of their state. One that differs from the majority stops."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A cluster gets an identity with level 7, and a new cluster does not repeat earlier ids."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob

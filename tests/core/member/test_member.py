@@ -1,7 +1,5 @@
 """How a member serves its clients and waiting callers, without a driver."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

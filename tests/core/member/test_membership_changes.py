@@ -1,7 +1,5 @@
 """Membership changes: refusals, promotion, and addresses that change with the members."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The age of local reads, counted from the request of the newest confirmed and applied read."""
 
-from __future__ import annotations
-
 from quorker_core.member.reads import UNDER_WAY_MAX, Freshness
 from quorker_core.timing import UNKNOWN
 

@@ -1,8 +1,6 @@
 """The replica: group commit, log time across leaders, forwarding, refusals, maintenance,
 snapshots."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

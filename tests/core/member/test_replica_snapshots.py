@@ -1,7 +1,5 @@
 """Snapshots of a replica: when they are taken, log trimming, and restoring a lagging member."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

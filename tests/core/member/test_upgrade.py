@@ -1,8 +1,6 @@
 """The leader raises a level that it does not serve at once, and any other level once every member
 supports the next."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

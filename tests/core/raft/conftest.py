@@ -3,8 +3,6 @@
 If their folder is named explicitly, missing files are an error.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

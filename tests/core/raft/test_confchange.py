@@ -1,7 +1,5 @@
 """Configuration changes beyond the vectors: their bytes, and impossible configurations."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

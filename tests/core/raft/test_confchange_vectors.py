@@ -1,7 +1,5 @@
 """etcd's data-driven tests of configuration changes, run against ours."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from quorker_core.raft.confchange import (

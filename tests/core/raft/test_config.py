@@ -1,7 +1,5 @@
 """Settings that cannot work are refused at the start, with the setting's name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

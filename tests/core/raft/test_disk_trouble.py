@@ -1,7 +1,5 @@
 """A disk that fails, and a disk that hangs: who may lead, vote and answer then."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

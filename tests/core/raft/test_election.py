@@ -1,7 +1,5 @@
 """Elections beyond the paper: pre-votes, quorum checks, leases, timer jumps and jitter."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.raft.effects import LeaderChanged, Role, RoleChanged

@@ -3,8 +3,6 @@
 `QUORKER_REWRITE=1` updates our own transcripts: read the difference before you commit it.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Invalid messages of peers: none raises or changes committed entries, and nonsense is ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """Each invariant can be broken, and is then named. A check that cannot fail proves nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

@@ -4,8 +4,6 @@ Bugs that show in a single answer are tested beside that answer. `ELSEWHERE` nam
 those that belong to a disk, a store or a cluster.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import permutations
 from pathlib import Path

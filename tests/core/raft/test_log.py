@@ -1,7 +1,5 @@
 """The log in memory: indexes, terms, limits, compaction."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog, are_consecutive, payload_bytes

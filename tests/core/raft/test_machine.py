@@ -5,8 +5,6 @@ writes finish. `pair` checks the invariants of each member at every effect, this
 members together.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import Phase, settings
 from hypothesis import strategies as st

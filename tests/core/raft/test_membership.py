@@ -1,7 +1,5 @@
 """Membership changes: guards, when they take effect, joint configurations and their end."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Transition, encode_change

@@ -3,8 +3,6 @@
 Sections are those of "In Search of an Understandable Consensus Algorithm (Extended Version)".
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import product

@@ -4,8 +4,6 @@ We differ on purpose in one point: a configuration takes effect when its entry i
 `docs/decisions/0007-members-change-when-applied.md` says why that is safe.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

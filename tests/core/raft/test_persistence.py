@@ -1,7 +1,5 @@
 """The numbered writes: what is durable when, and which messages wait for a write."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

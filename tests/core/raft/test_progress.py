@@ -1,7 +1,5 @@
 """What a leader knows of a follower: probing, pipelining, snapshots, and the in-flight window."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """etcd's data-driven tests of majorities and joint majorities, run against ours."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from quorker_core.raft.quorum import (

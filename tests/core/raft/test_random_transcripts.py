@@ -3,8 +3,6 @@
 Also, no two members lead a term, and committed entries stay and are the same everywhere.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Linearizable reads: rounds that the leader numbers, on leaders, followers and clusters of one."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange

@@ -1,7 +1,5 @@
 """A member that may have forgotten promises has no vote until others brought it up to date."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

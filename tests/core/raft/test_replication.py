@@ -1,7 +1,5 @@
 """Replication beyond the paper: windows, probing, joined appends, sessions, limits on bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots on both sides: offered, delivered, given up, taken over, refused, and compaction."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.raft.core import Raft

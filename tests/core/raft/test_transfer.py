@@ -1,7 +1,5 @@
 """Handing leadership over on purpose (§3.10 of the dissertation)."""
 
-from __future__ import annotations
-
 from quorker_core.raft.effects import Accepted, Dropped, DropReason, Role
 from quorker_core.raft.messages import (
     AppendEntries,

@@ -1,7 +1,5 @@
 """If the folder of the vectors is named explicitly, missing ones fail instead of skipping."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

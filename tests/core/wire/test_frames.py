@@ -1,7 +1,5 @@
 """Frames: size limits, any split, any damage, replay, loss and reflection."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

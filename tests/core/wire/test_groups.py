@@ -1,7 +1,5 @@
 """Session and sequence numbers are read from a group without decoding its commands."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

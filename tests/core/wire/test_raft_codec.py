@@ -1,7 +1,5 @@
 """Raft's messages are read back, other bytes are refused, entries are packed once."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, get_args
 
@@ -29,7 +27,7 @@ from tests.support.wire_corpus import BOMBS
 pytestmark = pytest.mark.slow
 
 NUMBERS = st.integers(0, INT_MAX)
-FIELDS: dict[str, st.SearchStrategy[Any]] = {"int": NUMBERS, "NodeId": NUMBERS, "bool": st.booleans()}
+FIELDS: dict[object, st.SearchStrategy[Any]] = {int: NUMBERS, bool: st.booleans()}
 ENTRY = st.builds(Entry, NUMBERS, NUMBERS, st.binary(max_size=40), st.sampled_from(EntryKind))
 IDS = st.sets(st.integers(1, INT_MAX), max_size=4).map(lambda ids: tuple(sorted(ids)))
 CONF = st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans())
@@ -61,7 +59,7 @@ MESSAGES = st.one_of(
         InstallSnapshot, NUMBERS, NUMBERS, NUMBERS, st.builds(SnapshotMeta, NUMBERS, NUMBERS, CONF), NUMBERS
     ),
     *(
-        st.builds(cls, **{name: FIELDS[str(field.type)] for name, field in cls.__dataclass_fields__.items()})
+        st.builds(cls, **{name: FIELDS[field.type] for name, field in cls.__dataclass_fields__.items()})
         for cls in PLAIN
     ),
 )
@@ -97,7 +95,7 @@ def test_every_message_of_raft_has_its_own_kind() -> None:
         ForwardProposal(1, 2, 3, ENTRIES),
         InstallSnapshot(1, 2, 3, SnapshotMeta()),
         *(
-            cls(*[False if field.type == "bool" else 1 for field in cls.__dataclass_fields__.values()])
+            cls(*[False if field.type is bool else 1 for field in cls.__dataclass_fields__.values()])
             for cls in PLAIN
         ),
     ]

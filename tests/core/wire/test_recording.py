@@ -1,7 +1,5 @@
 """Flight recordings are read back; truncation and damage are reported with their offset."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

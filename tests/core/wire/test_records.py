@@ -1,8 +1,6 @@
 """Strict msgpack: what it refuses beyond the library's defaults, and the cost of malicious
 input."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Messages are read back, each role has its own, and failures become the matching error."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import product
 from typing import Any, get_args

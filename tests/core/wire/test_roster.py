@@ -1,8 +1,6 @@
 """The roster tells a restarted member from a duplicate and from a copied, wiped or restored
 directory."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

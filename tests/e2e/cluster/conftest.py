@@ -1,7 +1,5 @@
 """Three members in this process, and their operator."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Computing functions run in child processes, so their member stays leader."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

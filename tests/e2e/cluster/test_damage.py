@@ -1,7 +1,5 @@
 """Real members with damaged, empty and outdated directories vote again without losing data."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace

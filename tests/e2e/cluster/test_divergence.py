@@ -1,7 +1,5 @@
 """A member whose memory was corrupted detects the difference and stops; the others continue."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

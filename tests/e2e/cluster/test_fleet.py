@@ -1,7 +1,5 @@
 """Many clients at three real members. `make fleet` runs it with 2,000."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_jepsen_like.fleet import fleet

@@ -1,7 +1,5 @@
 """Real members record their inputs. Replaying them gives the same effects and one diagram."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

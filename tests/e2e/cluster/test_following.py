@@ -1,7 +1,5 @@
 """`--follow` shows each change once, even if the members it asks stop one after the other."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A real member on a file system that fills up repeatedly. Mounting one needs root."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What members remember of themselves, and the transfer of leadership by an operator."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

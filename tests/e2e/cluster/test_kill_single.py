@@ -1,7 +1,5 @@
 """A cluster of one loses nothing when killed at 20 random moments. `make kill-test` takes 200."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

@@ -3,8 +3,6 @@
 What it costs in time is measured by `bench/large_store.py`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Sessions survive changes of leader, and their commands apply once."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

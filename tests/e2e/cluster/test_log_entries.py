@@ -4,8 +4,6 @@ The cost of a single job is tested in `tests/app/test_three_members.py`, by
 `test_enqueueing_and_running_a_job_writes_two_raft_log_entries`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path

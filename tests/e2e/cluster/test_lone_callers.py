@@ -1,7 +1,5 @@
 """A caller that is alone may get its answer without waiting. Others lose nothing by that."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Members are added, promoted, moved and removed while the cluster runs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from dataclasses import replace

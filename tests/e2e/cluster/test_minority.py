@@ -1,7 +1,5 @@
 """Without a majority, calls fail with an error that says truthfully whether they may apply."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Members as processes: killed, paused, stopped and restarted, without leftover processes."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

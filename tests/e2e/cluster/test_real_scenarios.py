@@ -1,7 +1,5 @@
 """Scenario files of the simulator on real processes, and unit tests of their parts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The recording of a killed member process can be replayed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

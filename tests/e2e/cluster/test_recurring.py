@@ -3,8 +3,6 @@
 `python -m quorker_jepsen_like.recurring_kills` runs the test with killed leaders for longer.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping

@@ -1,7 +1,5 @@
 """Members that restart, join late or lag behind have the same data as the others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Snapshot transfers that are interrupted, lost or refused."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A disk that stalls during a snapshot, a backup or an allocation does not stop the member."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

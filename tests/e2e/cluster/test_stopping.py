@@ -1,7 +1,5 @@
 """Stopping members: they transfer leadership, release their jobs and stop quickly."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A full store refuses new jobs, and a job that loses its workers is quarantined."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

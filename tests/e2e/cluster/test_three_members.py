@@ -1,7 +1,5 @@
 """Three members in one event loop, with real sockets and disks."""
 
-from __future__ import annotations
-
 from importlib.metadata import version
 
 import pytest

@@ -1,8 +1,6 @@
 """A cluster reaches a new level while it runs; members that do not support it are refused
 unharmed."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The store with a primary and a backup keeps its promise, and each planted bug breaks it."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

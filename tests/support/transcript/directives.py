@@ -4,8 +4,6 @@ The language is that of etcd's interaction tests. `TranscriptRunner.do_add_nodes
 and so on. Directives that only feed the core of one node are in the table `INPUTS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final

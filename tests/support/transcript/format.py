@@ -1,7 +1,5 @@
 """Etcd's notation of entries, messages, configurations, progress and states."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -5,8 +5,6 @@ applied and acknowledged at once. In the asynchronous form the transcript runs d
 machine as threads.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace

@@ -3,8 +3,6 @@
 The grammar of etcd's data-driven test files. Nothing here knows what a directive means.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

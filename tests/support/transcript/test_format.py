@@ -1,7 +1,5 @@
 """The notation of transcripts where the vectors do not show it."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, encode_change

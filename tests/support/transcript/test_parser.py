@@ -1,7 +1,5 @@
 """The grammar of transcripts: reading a file, and writing it unchanged."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.transcript.parser import (

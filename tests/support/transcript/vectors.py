@@ -8,8 +8,6 @@ To run the transcripts, clone the library, and point `QUORKER_VECTORS` at the cl
 The tests pass with etcd's commit `cdfbeed3149e`. Check it out if newer transcripts fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """A client of members that share one store: failover, exactly-once commands, errors."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No member answers a client with an older state than it has seen."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

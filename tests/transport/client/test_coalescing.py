@@ -1,7 +1,5 @@
 """Calls of one turn share a command, and each still gets its own answer."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """A client waits less for its first connection if nothing listens at any address."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

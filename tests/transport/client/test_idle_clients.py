@@ -1,7 +1,5 @@
 """Clients that nobody uses for a while: they cost the log nothing, and keep their member."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

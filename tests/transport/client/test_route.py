@@ -1,7 +1,5 @@
 """Handshakes that fail: which errors are final, and what the client reports."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from pathlib import Path

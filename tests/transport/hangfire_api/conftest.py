@@ -4,8 +4,6 @@ To add a driver, write an async context manager that yields a `Driver` and add i
 driver that cannot advance its clock or restart calls `pytest.skip` with a reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from itertools import cycle

@@ -1,7 +1,5 @@
 """Sets, lists, hashes and counters of the storage API."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """Which writes a connection sees: its own and those of others."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 

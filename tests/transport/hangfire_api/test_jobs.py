@@ -1,7 +1,5 @@
 """Jobs, parameters, states and expiry of the storage API."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

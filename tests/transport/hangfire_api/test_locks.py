@@ -1,7 +1,5 @@
 """Distributed locks: those of sessions, with waiting, and leased ones of named owners."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

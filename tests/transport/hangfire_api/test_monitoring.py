@@ -1,7 +1,5 @@
 """Queries for dashboards: statistics, queues, pages of jobs, details, counts over time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Announced servers and the clock of the store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """All 34 calls of the storage API are reachable, and this suite sends each of them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """Write transactions: all or nothing, in order, with a value for each operation."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 

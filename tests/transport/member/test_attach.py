@@ -1,7 +1,5 @@
 """A member reports unknown sessions and jobs as ended only if its state is recent enough."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

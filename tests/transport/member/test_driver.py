@@ -1,7 +1,5 @@
 """The driver of a single member on a temporarily full disk, with a manual clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Directories of members, read from a log whose commit index is still unknown."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The in-memory store: workers, waiting and a manual clock."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,8 +1,6 @@
 """Well-formed but invalid requests of an authenticated client to a whole node have no effect
 on others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 They run on the simulator's machines, in virtual time, so the counts do not depend on the load.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import asynccontextmanager
 

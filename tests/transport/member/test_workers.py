@@ -1,7 +1,5 @@
 """What a member keeps of the workers that are connected to it."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.errors import InvalidInput

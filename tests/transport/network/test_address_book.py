@@ -1,7 +1,5 @@
 """The order in which a node trusts addresses: replicated, configured, reported, saved."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

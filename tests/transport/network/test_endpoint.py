@@ -1,7 +1,5 @@
 """Valid addresses, the interfaces of a listener, and listeners that refuse to start."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The listener: roles, refusals, and errors that end only their connection."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The limits of the listener, below, at and above each; deadlines on the test's clock."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

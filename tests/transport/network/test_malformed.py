@@ -1,7 +1,5 @@
 """The node keeps serving after any bytes in any state of a connection, over real sockets."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace

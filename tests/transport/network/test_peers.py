@@ -1,8 +1,6 @@
 """Connections to the other members: dialled until they are up, again after restarts, never
 blocking."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace

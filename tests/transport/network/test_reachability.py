@@ -1,8 +1,6 @@
 """Errors of connections, and of commands without a leader, name a cause that operators can
 check."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

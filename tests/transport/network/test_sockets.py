@@ -1,7 +1,5 @@
 """TCP ports, and the unix socket: its mode, path limit and cleanup."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

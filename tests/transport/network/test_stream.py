@@ -1,7 +1,5 @@
 """Framed streams: sending never waits, queues are bounded, silent connections end."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

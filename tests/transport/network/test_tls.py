@@ -1,7 +1,5 @@
 """Mutual TLS: accepted and refused certificates on both sides."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import replace
 from pathlib import Path

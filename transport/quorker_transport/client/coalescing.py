@@ -4,8 +4,6 @@ succeeded jobs into another.
 If the store refuses such a command, each part is sent alone and gets its own answer (decision 29).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from copy import copy

@@ -3,8 +3,6 @@
 Waking that loop first would add about 5% to the time between enqueuing a job and its start.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator
 from contextlib import contextmanager

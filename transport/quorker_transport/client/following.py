@@ -1,7 +1,5 @@
 """Keeps a client up to date about the addresses of the members, and takes it to the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ take the places that become free. Those places may be held by jobs that take day
 are queued, their jobs are also read in bulk, with one query every `CHECK_SECONDS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass

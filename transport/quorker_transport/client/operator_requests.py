@@ -1,7 +1,5 @@
 """Defines what the tools of operators and the members both must know about their requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.errors import InvalidInput

@@ -1,7 +1,5 @@
 """Makes the last subscription of a session the one that stays in effect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

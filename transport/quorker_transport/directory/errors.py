@@ -4,8 +4,6 @@ Mistakes of the operator become a `ConfigurationError`, and errors of the device
 A full disk is an error only during the start, because a running member handles it itself.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Generator

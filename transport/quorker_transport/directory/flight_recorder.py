@@ -4,8 +4,6 @@ The format is `quorker_core.wire.recording`. If the file cannot be written, the 
 the member continues.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Checks the arguments of the storage API with the store's own bounds, before anything is sent."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Iterable, Mapping
 from dataclasses import fields

@@ -4,8 +4,6 @@ Rows are the dicts of `quorker_core.jobs.queries`. An entry of a queue or schedu
 removed is (id, None).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

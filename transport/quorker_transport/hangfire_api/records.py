@@ -12,8 +12,6 @@
 Times: `*_wt` in ms since the epoch, `*_ms` a duration in ms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final

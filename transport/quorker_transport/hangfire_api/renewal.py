@@ -10,8 +10,6 @@ holders of one connection share it, because a member answers a burst of queries 
 a burst of renewals.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

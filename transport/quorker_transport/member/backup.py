@@ -1,7 +1,5 @@
 """Writes backup files atomically, reads the data of a stopped member, and restores directories."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Passes broadcasts from a client to the listening clients of all members, in memory only."""
 
-from __future__ import annotations
-
 from quorker_core.wire.requests import RelayedBroadcast
 from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.peers import PeerLinks

@@ -1,7 +1,5 @@
 """Defines the configuration of one member, checked before anything is opened."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace

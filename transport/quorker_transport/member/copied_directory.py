@@ -11,8 +11,6 @@ Each start raises the incarnation, so a supervisor's restarts would soon overcom
 REFUSED therefore keeps the refused incarnation, which the member shows until it is admitted.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import suppress

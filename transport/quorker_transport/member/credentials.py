@@ -1,7 +1,5 @@
 """Gives a member what it authenticates with."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, suppress
 from dataclasses import replace

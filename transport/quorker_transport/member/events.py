@@ -4,8 +4,6 @@ state of its disk.
 The record begins with the process and is bounded. The dashboard reads it from each member.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass

@@ -6,8 +6,6 @@ identities of the members that this one has admitted as rejoining, because its l
 yet at its next start.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Iterator

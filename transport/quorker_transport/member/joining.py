@@ -3,8 +3,6 @@
 After `quorker member add`, the leader connects to this node and sends it everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

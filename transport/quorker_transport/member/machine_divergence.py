@@ -4,8 +4,6 @@ Code that is not deterministic would not rebuild this state from the log, so the
 in memory. The member writes it as a backup before it stops.
 """
 
-from __future__ import annotations
-
 import shlex
 from itertools import chain
 from pathlib import Path

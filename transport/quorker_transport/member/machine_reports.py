@@ -5,8 +5,6 @@ session, so that it never waits behind a user's command. Such a write can be los
 repeats it until the hash has it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

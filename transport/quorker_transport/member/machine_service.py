@@ -4,8 +4,6 @@
 at the last `CompareStates`. States that differ are a finding, and stop no member (decision 72).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ The first happens on every member, and becomes a reply. A signal reaches only on
 stop instead, because its call has ended halfway.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from itertools import pairwise

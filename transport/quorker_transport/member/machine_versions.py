@@ -15,8 +15,6 @@ with one trial by all members.
 A new cluster takes the same steps with the empty state, and its first command waits for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 

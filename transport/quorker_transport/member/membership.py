@@ -5,8 +5,6 @@ Any member takes a change and forwards it to the leader, which judges it
 (`quorker_core.member.membership_changes`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ Each command is packed, decoded and applied as one log entry, and due work is pr
 leader. There is no replication and no disk. Only timeouts of waiting calls use real time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager

@@ -5,8 +5,6 @@ Nothing here affects safety. To Raft, a postponed message or apply looks like a 
 slow machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from operator import attrgetter
 from typing import Final, Protocol

@@ -10,8 +10,6 @@ therefore pings while such a message arrives, and a connection is kept while it 
 snapshot, or while the answer may wait behind a long message of the peer.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -3,8 +3,6 @@
 `quorker_core.jobs.history.recall` explains the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Keeps the digest of the applied entries on disk, and reports a replay that differs from it."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError

@@ -1,7 +1,5 @@
 """Notices a second cluster of the same name, from the handshakes that its members fail."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.member.findings import SECOND_CLUSTER, Finding

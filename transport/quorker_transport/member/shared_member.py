@@ -6,8 +6,6 @@ one standby gets the lock, opens the member from its disk and serves the others.
 their sessions, jobs and locks.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 from collections.abc import AsyncGenerator, Callable

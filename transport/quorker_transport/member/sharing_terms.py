@@ -4,8 +4,6 @@ The settings are a line in the lock file. They must be equal, because any of the
 become the member later.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Generator

@@ -6,8 +6,6 @@ the mark and without an identity file is incomplete: no cluster may begin there,
 restore clears it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Collection, Generator

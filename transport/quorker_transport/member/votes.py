@@ -1,7 +1,5 @@
 """Counts the votes that a cluster has left, from the statuses of the members that answer."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A member keeps these reports outside the log, so that an idle worker writes noth
 arrives as a query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Final
 

@@ -6,8 +6,6 @@ expire at the handshake. After that, it relies on the client, which reports its 
 when that changes or is about to expire. A report is a query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial

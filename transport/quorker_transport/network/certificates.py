@@ -7,8 +7,6 @@ Tools that renew certificates do so when a half to a tenth of the lifetime is le
 begins later, so a short-lived certificate that is renewed in time never causes one.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Names are resolved at each connect, because a member that moves keeps its name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

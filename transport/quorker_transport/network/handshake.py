@@ -3,8 +3,6 @@
 Also checks that a member's certificate names the member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace

@@ -9,8 +9,6 @@ with the name and the form of a local secret, and only for a member on loopback.
 only if no other user could have chosen or read that file.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

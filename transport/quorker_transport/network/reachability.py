@@ -1,7 +1,5 @@
 """Explains to operators why members cannot be reached."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

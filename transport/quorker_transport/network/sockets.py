@@ -5,8 +5,6 @@ bytes, or 103 on macOS: under a longer path, the socket is in a private temporar
 file in the data directory names it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -4,8 +4,6 @@ The system's authorities are not trusted. The ssl module checks the name of the 
 `names_node` that of the dialling member.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Callable, Mapping

@@ -1,8 +1,6 @@
 """Keeps one connection to the cluster in each process, for sync code in any thread. A URL such as
 `quorker://a:7701,b:7701,c:7701?cluster=shop` names the cluster."""
 
-from __future__ import annotations
-
 import atexit
 import logging
 import re

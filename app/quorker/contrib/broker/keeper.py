@@ -8,8 +8,6 @@ the session only when the worker is late, so it costs no log entries otherwise.
 The worker is late if it has not renewed for half a lease. It keeps its prefetched tasks too.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

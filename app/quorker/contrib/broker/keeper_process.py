@@ -10,8 +10,6 @@ The keeper never renews for a worker that is dead or stopped, and cannot renew f
 is cut off. Such workers therefore lose their jobs as they would without a keeper (guarantee T5).
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Builds the job that stores a message, and the commands that record how the message ended."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

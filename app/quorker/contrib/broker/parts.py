@@ -1,7 +1,5 @@
 """Stores a text that is too long for one command as several hashes, called its parts."""
 
-from __future__ import annotations
-
 from functools import partial
 from hashlib import sha256
 from typing import Final, NamedTuple

@@ -11,8 +11,6 @@ Nothing stops a running task when its lease ends. If the cluster grants its job 
 again, the running task takes the new lease, and the worker does not get the message a second time.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

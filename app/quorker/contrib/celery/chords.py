@@ -7,8 +7,6 @@ parts) after each part, so a chord of a thousand parts would take minutes.
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because kombu and Celery have no type annotations.
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Final
 

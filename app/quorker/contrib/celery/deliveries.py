@@ -12,8 +12,6 @@ worker's main process learns the outcome only through the callbacks of Celery's 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because kombu and Celery have no type annotations.
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -3,8 +3,6 @@
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because kombu and Celery have no type annotations.
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Mapping

@@ -6,8 +6,6 @@ projects, their workers would take each other's tasks. And if a setting asks for
 URL has no TLS files, the messages would travel in plain text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import cache

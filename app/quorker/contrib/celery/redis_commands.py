@@ -1,7 +1,5 @@
 """Answers the Redis commands with which applications look into a queue through `channel.client`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, NoReturn

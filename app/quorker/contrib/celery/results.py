@@ -8,8 +8,6 @@ once a second. A group's last tasks usually finish last, so its end is still not
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because kombu and Celery have no type annotations.
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -7,8 +7,6 @@ A mailbox is a queue that ends with its consumer. Remote control, its replies, e
 the processes that listen at that moment.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because kombu and Celery have no type annotations.
 
-from __future__ import annotations
-
 import celery  # type: ignore[import-untyped]
 import celery.signals  # type: ignore[import-untyped]
 

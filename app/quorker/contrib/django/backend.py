@@ -4,8 +4,6 @@ Django creates a backend object for each thread, and under ASGI for each request
 belongs to the whole process, so it is kept in this module and not in the backend object.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property

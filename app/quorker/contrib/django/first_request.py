@@ -8,8 +8,6 @@ The start runs in a thread, so that no page waits or fails for it. It follows th
 both import the URLconf, and two threads that do so can see each other's unfinished modules.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import os

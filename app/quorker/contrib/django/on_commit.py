@@ -1,7 +1,5 @@
 """Enqueues a job when Django's database transactions commit, and never if one rolls back."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from functools import partial
 from typing import Any, cast, overload

@@ -5,8 +5,6 @@ unless `task_options` gives it a name. Workers run only registered tasks, so a j
 other code.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime

@@ -1,8 +1,6 @@
 """Describes jobs as the `TaskResult` objects of Django, and runs a Django task in a worker process
 with the signals that Django expects."""
 
-from __future__ import annotations
-
 import builtins
 import copy
 import inspect

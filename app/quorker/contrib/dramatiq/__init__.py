@@ -5,8 +5,6 @@ there are no delay queues. A worker process receives all its queues together (`c
 turns each acknowledgement into the job's outcome (`messages.py`).
 """
 
-from __future__ import annotations
-
 from quorker_core.optional import installed_by
 
 with installed_by("quorker[dramatiq]"):

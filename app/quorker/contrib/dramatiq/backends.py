@@ -4,8 +4,6 @@ callbacks."""
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because parts of Dramatiq have no type annotations.
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

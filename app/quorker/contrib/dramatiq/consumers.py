@@ -1,7 +1,5 @@
 """Receives the messages of all consumers in a worker process."""
 
-from __future__ import annotations
-
 import os
 import queue
 import threading

@@ -3,8 +3,6 @@
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because parts of Dramatiq have no type annotations.
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Defines the table of all operations of the HTTP API, and the app and description made from it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Defines the handlers that enqueue, find, signal and change jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from datetime import datetime

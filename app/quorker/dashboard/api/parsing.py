@@ -1,7 +1,5 @@
 """Reads the JSON bodies and the query parameters of requests. All errors are `InvalidInput`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Final, cast

@@ -1,8 +1,6 @@
 """Defines the handlers for queues, tasks, workers, recurring jobs, batches, locks, limits, tenants,
 the store and members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial

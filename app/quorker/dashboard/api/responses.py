@@ -4,8 +4,6 @@
 field there.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, Literal, TypeAlias

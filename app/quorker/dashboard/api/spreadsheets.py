@@ -5,8 +5,6 @@ What a spreadsheet takes for a date or an amount depends on its language. The pa
 generous: a needless prefix can be removed, but a converted value is lost.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Implements the responses that are sent in chunks: server-sent events, and exports of jobs."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence

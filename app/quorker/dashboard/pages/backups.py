@@ -5,8 +5,6 @@ A backup has everything in the store, including hidden arguments. So it is reque
 /cluster, where the guard admits only administrators and no other sites, and it is audited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 In the graph, continuations are to the right of their parents, and callbacks follow all other jobs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Draws bar charts of finished jobs. Successes and failures are stacked on one scale."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -4,8 +4,6 @@ A change of many jobs begins with a page that counts them, and then runs in step
 Each form carries all that the next step needs, so the dashboard keeps no state between steps.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Serves the list of jobs with its search, the list of retries, and the page of a job."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

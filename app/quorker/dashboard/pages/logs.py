@@ -1,7 +1,5 @@
 """Serves the pages of the audit trail and of a member's Raft log."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from starlette.responses import Response

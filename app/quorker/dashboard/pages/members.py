@@ -1,7 +1,5 @@
 """Serves the page of the members: how many may fail, how each one is doing, and who led when."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

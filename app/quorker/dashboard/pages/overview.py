@@ -1,8 +1,6 @@
 """Serves the overview of all jobs, and the similar pages that show the jobs of one queue or one
 task."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Implements the buttons Pause and Resume of queues, workers and recurring jobs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

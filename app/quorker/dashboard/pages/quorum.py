@@ -1,7 +1,5 @@
 """Computes how many members may fail, now and after a change of the membership."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final

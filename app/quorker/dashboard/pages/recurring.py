@@ -1,8 +1,6 @@
 """Serves the page of the recurring jobs: when each one runs, in words and on an axis of 24
 hours."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Renders templates. The text of jobs and users is escaped wherever it appears."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final

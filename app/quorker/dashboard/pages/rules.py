@@ -1,7 +1,5 @@
 """Serves the page of the tenants, and the forms that change the rules of tenants and limit keys."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

@@ -1,8 +1,6 @@
 """Draws the steps of a durable job on a time axis, and serves the forms that send it a signal or
 requeue it from a step."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Serves the pages that show and change the limits of the store, and of its history on disk."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """Serves the pages of the workers, and of the limits and locks that their jobs hold."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from starlette.responses import Response

@@ -1,8 +1,6 @@
 """Provides assertions about lists for the end of a test under faults. Their messages name the wrong
 items."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable
 from itertools import pairwise

@@ -1,8 +1,6 @@
 """Runs user code in a simulated process, and injects faults into it. That code is a web request or
 the attempt of a job."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -4,8 +4,6 @@ The code runs in greenlets (through greenback), so even a sync function can be s
 middle of a call while others run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys

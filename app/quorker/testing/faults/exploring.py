@@ -1,8 +1,6 @@
 """`@survives` and `try_faults` run a scenario many times, each time with other faults, and report
 the first run that fails."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import io

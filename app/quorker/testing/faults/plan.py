@@ -1,7 +1,5 @@
 """Defines the faults, and the points of user code at which they can strike."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple, TypeAlias

@@ -1,7 +1,5 @@
 """Keeps a test that is repeated hundreds of times from the servers that it has not allowed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

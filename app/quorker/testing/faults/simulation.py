@@ -1,8 +1,6 @@
 """Simulates one run of a scenario, in which workers and web requests use an in-memory store in
 virtual time."""
 
-from __future__ import annotations
-
 import math
 import random
 import re

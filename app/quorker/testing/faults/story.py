@@ -1,7 +1,5 @@
 """Describes a simulated run in the words of the user's code, and suggests the usual fix."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 """Lets faults strike at the calls that user code makes: to the job store, and to objects such as a
 bank, a mailer or a database."""
 
-from __future__ import annotations
-
 import inspect
 import operator
 import threading

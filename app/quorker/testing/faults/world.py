@@ -1,7 +1,5 @@
 """Defines `World`, with which a scenario runs jobs and web requests under faults."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager

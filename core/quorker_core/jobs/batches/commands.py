@@ -1,7 +1,5 @@
 """Declares the commands that create and cancel a batch."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from quorker_core.jobs.commands import bounds

@@ -1,7 +1,5 @@
 """Creates, cancels and removes batches."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Answers queries for a single batch, for pages of batches, and for the jobs of a batch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Annotated, Final, TypeAlias

@@ -1,7 +1,5 @@
 """Stores the batches of jobs, as one table of the store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Units: `*_ms` is a duration in milliseconds, `*_wt` an instant in milliseconds since the epoch.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from quorker_core.jobs.commands import bounds

@@ -7,8 +7,6 @@ An entry is msgpack `[lt, wt, groups]`, with its log time and wall time. Each gr
 wire form, so that a bad one does not affect the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A check takes one wire value and returns it, or raises `BadCommand`. Four bounds
 the first level: see `widened`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ their default are left out, so that fields can be added later. `decode` lets not
 pass: the handlers rely on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorker_core.jobs.batches.commands import *

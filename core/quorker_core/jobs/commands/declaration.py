@@ -10,8 +10,6 @@ A field that a later level adds comes last, has a default, and names that level:
         reason: Annotated[Reason, FromLevel(5)] = ""
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import ClassVar, TypeVar, dataclass_transform

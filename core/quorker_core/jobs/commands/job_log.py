@@ -1,7 +1,5 @@
 """Defines the job log: one bounded record with a job's progress and its newest log lines."""
 
-from __future__ import annotations
-
 from math import isfinite
 from typing import Annotated, Final, NamedTuple, TypeAlias
 

@@ -4,8 +4,6 @@ The records are named tuples, which are the fastest to create and to pack. `*_ms
 milliseconds, and `*_wt` an instant in milliseconds since the epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter, is_, itemgetter
 from typing import Annotated, Final, NamedTuple

@@ -3,8 +3,6 @@
 Every member computes the same outcome, and delivers the parts for the sessions that it hosts.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Finds the urgency of commands that are already encoded. `declaration.Urgency` has the rules."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c

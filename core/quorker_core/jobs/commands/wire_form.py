@@ -3,8 +3,6 @@
 A record is a frozen dataclass or a named tuple. The type of each field is `Annotated[type, check]`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields

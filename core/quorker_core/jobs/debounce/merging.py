@@ -8,8 +8,6 @@ At level 5, an enqueue can merge only into the job that holds its unique key, as
 `are_mergeable` decide.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final
 

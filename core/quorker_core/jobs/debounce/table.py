@@ -5,8 +5,6 @@ holder, so it cannot lead to the waiting job of each kind. The index follows fro
 restore rebuilds it.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from quorker_core.jobs.commands.new_job import NewJob

@@ -1,7 +1,5 @@
 """Declares the commands that configure the history on disk, and bring a job back from it."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds

@@ -4,8 +4,6 @@ These rules apply when a retention ends, so they also cover jobs that failed at 
 failed job or batch that must stay in memory gets a new expiry, at which it is examined again.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

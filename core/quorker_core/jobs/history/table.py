@@ -1,7 +1,5 @@
 """Holds what all members must agree on about the history. The records themselves are on disk."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table

@@ -4,8 +4,6 @@ From level 4 on, the store's wall time follows the leader's clock, also backward
 waits for a time that a wrong clock once showed, a delay has also passed when log time says so.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.kernel.state import Kernel

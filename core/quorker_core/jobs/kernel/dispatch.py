@@ -11,8 +11,6 @@ If that bound is reached, the queues stay in `to_dispatch`, and the leader propo
 continue the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ Nothing here changes the store. The handlers in `expiry.py` do that, and they ch
 due. An idle store has nothing due, so an idle cluster writes nothing.
 """
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands.basic import ExpireRecords, ExpireSessions, Maintain, ReleaseDue
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
 from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS

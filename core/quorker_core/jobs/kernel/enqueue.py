@@ -4,8 +4,6 @@ A new job waits at the tail of its queue, or is Scheduled until its time has com
 into being with its first job or worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from itertools import groupby
 

@@ -5,8 +5,6 @@ command, and every member checks again by the times of that entry. Each call han
 records.
 """
 
-from __future__ import annotations
-
 from itertools import islice, takewhile
 
 from quorker_core.jobs.commands.basic import ExpireRecords, ExpireSessions, Maintain, ReleaseDue

@@ -4,8 +4,6 @@ A handler takes the store and a decoded command, and returns the reply. It eithe
 command before changing anything, or applies all of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeAlias, TypeVar
 

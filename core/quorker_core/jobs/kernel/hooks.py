@@ -35,8 +35,6 @@ hook: `watched`, `Queue.limited`, `Session.locks` and `Session.waits`. It also o
 operators set (`Queue.paused`, `Kernel.paused_workers`), and saves `Kernel.ages` for `capacity.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 from quorker_core.jobs.commands.bounds import Headers

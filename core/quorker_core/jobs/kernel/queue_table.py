@@ -8,8 +8,6 @@ Deleting a job must find its entries. The entry that a job gets when it is creat
 job itself (`_first_entry`), so a long backlog needs no index. All other entries are `tracked`.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import defaultdict

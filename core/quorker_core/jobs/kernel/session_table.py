@@ -1,7 +1,5 @@
 """Stores the tables of sessions and of their leases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush, heapreplace
 from operator import attrgetter

@@ -5,8 +5,6 @@ closed (its jobs are released), replaced by a restarted process, or expired (its
 lost).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands.basic import (

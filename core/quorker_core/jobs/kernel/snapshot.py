@@ -6,8 +6,6 @@ happened in between. So tables are written in their own order, which is part of 
 what a restore can rebuild.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Holds the tables of the kernel, the clocks, and the counters that make ids and tokens."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final, TypeVar
 

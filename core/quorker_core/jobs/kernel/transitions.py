@@ -4,8 +4,6 @@ The caller decides whether a change is wanted, and handles the job's lease and i
 Functions take many jobs at once, because a worker is granted and completes many at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import repeat

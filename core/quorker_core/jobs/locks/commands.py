@@ -1,7 +1,5 @@
 """Declares the commands that take and release a lock."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands.bounds import Duration, Flag, Key, Token
 from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 

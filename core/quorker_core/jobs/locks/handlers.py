@@ -5,8 +5,6 @@ A lock is bound to its session, or has a time to live in log time. On release or
 waiter whose session lives gets the next token, in the same apply. A lock is never re-entrant.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock, TryLock, Unlock

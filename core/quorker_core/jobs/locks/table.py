@@ -1,7 +1,5 @@
 """Stores the locks that are held, with their waiters."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Keeps the audit trail in two bounded lists: changes by operators, and routine changes by apps."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import AppendAudit

@@ -1,7 +1,5 @@
 """Declares the commands with which operators change jobs, queues, workers and limits."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from quorker_core.jobs.commands import bounds

@@ -3,8 +3,6 @@
 A running job is revoked, and its worker gets an order to stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Final

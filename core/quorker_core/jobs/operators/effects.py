@@ -5,8 +5,6 @@ when the batch `cause_id` fails. A client can therefore join the answers for any
 job that has such effects stays in memory, so the answer needs no history.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice

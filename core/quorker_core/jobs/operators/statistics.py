@@ -1,7 +1,5 @@
 """Counts the jobs that end, in total, by day and by hour. The counters have Hangfire's names."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Final

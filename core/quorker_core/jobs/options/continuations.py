@@ -5,8 +5,6 @@ impossible. One entry resolves a bounded number of continuations. The parents of
 stay in the replicated table `unresolved`, so later entries continue the work, even after a crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

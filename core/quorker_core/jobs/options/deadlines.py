@@ -1,7 +1,5 @@
 """Deletes the jobs that have not started by their deadline."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorker_core.jobs.kernel.transitions import enter

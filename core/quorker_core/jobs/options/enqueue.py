@@ -1,7 +1,5 @@
 """Admits new jobs, and creates those that have a unique key, a parent, a batch or start options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Adds the progress and the log lines that a running job reports."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.capacity import check_capacity, evict_for
 from quorker_core.jobs.commands.job_log import EMPTY, WriteJournal, written
 from quorker_core.jobs.commands.outcome import OK, Reply

@@ -8,8 +8,6 @@ scope or one of them is global. A client that knows no scopes and one that does 
 create two jobs for one call, whichever comes first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Final, NamedTuple, TypeAlias, TypeVar

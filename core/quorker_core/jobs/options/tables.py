@@ -1,7 +1,5 @@
 """Stores unique keys, job logs, start deadlines and continuations."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Reads recent activity: counts of finished jobs for charts, and the jobs that wait for a retry."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Annotated, Final
 

@@ -12,8 +12,6 @@ operator can make due at once. For a continuation, the job that fills it is ofte
 The answer has only facts. Clients put them into words, with a remedy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

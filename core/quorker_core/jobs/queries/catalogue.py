@@ -1,7 +1,5 @@
 """Lists every read of the job store, by name. Reads answer from indexes, not by scanning jobs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.batches import queries as batches

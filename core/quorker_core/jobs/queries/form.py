@@ -5,8 +5,6 @@ Queries change nothing. They return what msgpack can pack, usually the classes o
 `QueryError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from inspect import Parameter, signature

@@ -5,8 +5,6 @@ with hidden arguments hides its keys too, unless its header `HIDDEN_HEADER` has 
 clears that key. This also covers jobs of earlier releases, and keys that a function has made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

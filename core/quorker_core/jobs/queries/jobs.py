@@ -4,8 +4,6 @@ Pages come from indexes: their cost depends on what they return and skip, not on
 Queue entries whose job is gone are shown as (id, None).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -1,8 +1,6 @@
 """Answers queries about the whole store: statistics, queues, workers, sessions, locks, limits and
 health."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta

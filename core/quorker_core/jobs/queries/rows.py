@@ -12,11 +12,9 @@ in `_wt` are wall times in milliseconds, where 0 and None mean "never".
 Clients import this module at startup, so it must not import the store.
 """
 
-from __future__ import annotations
-
+from annotationlib import Format, get_annotations
 from collections.abc import Mapping, Sequence
 from functools import cache, partial
-from inspect import get_annotations
 from operator import itemgetter
 from typing import Final, Literal, Self, TypeAlias, cast, dataclass_transform, get_args, get_type_hints
 
@@ -41,7 +39,7 @@ class ReplyRow(dict[str, Decoded]):
     attributes."""
 
     def __init_subclass__(cls) -> None:
-        for name in get_annotations(cls):
+        for name in get_annotations(cls, format=Format.FORWARDREF):
             read = partial(_value_or, name, vars(cls)[name]) if name in vars(cls) else itemgetter(name)
             setattr(cls, name, property(read))
 

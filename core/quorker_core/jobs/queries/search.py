@@ -5,8 +5,6 @@ number of jobs and bytes per call. It may return few rows, or none, with the cur
 call. So its cost depends neither on the number or size of the jobs nor on how rare a match is.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase

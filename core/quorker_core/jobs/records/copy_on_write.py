@@ -5,8 +5,6 @@ entries. Copying the records of 100,000 limit keys at the start would stop the m
 enough to cause an election.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Protocol, Self

@@ -1,7 +1,5 @@
 """Defines the record in which a finished job leaves the store for the history on disk."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 NEVER_LT: Final = 1 << 62

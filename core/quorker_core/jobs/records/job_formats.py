@@ -5,8 +5,6 @@ in snapshots from level 5 on. Snapshots of levels 3 and 4 have a full row for ea
 level 4 has a short row for a job without options. Changing an encoding needs a new level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import fields
 from functools import lru_cache

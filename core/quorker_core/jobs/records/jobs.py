@@ -5,8 +5,6 @@ snapshot. `order` and `created` come from a running number that rises with every
 `*_lt` is log time, `*_wt` wall time, both in milliseconds; 0 means "none".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias

@@ -1,7 +1,5 @@
 """Describes a level: a version of the store's behaviour, on which the members agree."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeAlias

@@ -4,8 +4,6 @@ Commands of the store follow the table, and the docs draw it. Storage API calls 
 also others than these.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 ENQUEUED: Final = "Enqueued"

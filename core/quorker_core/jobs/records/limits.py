@@ -4,8 +4,6 @@ They change only through the log (`SetLimits`). Sizes are estimates in bytes tha
 records alone; times are in milliseconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields, replace
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Computes the delay before a retry from a job's `RetryPolicy`."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Defines the records of a client's session, and of the leases under which it holds jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple

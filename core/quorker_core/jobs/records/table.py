@@ -5,8 +5,6 @@ its expiry and its invariants. To add a table, subclass `Table` and add it in
 `Tables.create_tables`. Snapshots, the memory limit, maintenance and the simulator then include it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice

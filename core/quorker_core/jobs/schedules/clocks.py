@@ -5,8 +5,6 @@ planned anew, and `fired_slots` keeps a slot from firing twice. Cron slots are i
 that fired too early do not fire again at their true time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 from typing import Final

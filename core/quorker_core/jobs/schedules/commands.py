@@ -5,8 +5,6 @@ Only the leader evaluates schedules, when it proposes, because time zone data ma
 members. `AdvanceRecurring` carries what it found as numbers, which all members compare.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds

@@ -9,8 +9,6 @@ Five fields, six (seconds first), or one of the macros. When clocks change:
 * Repeated times happen twice. If neither minute nor hour begins with `*`, they happen once.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, timezone, tzinfo

@@ -5,8 +5,6 @@ numbers of a step. A recurring job without a plan is planned first; a slot fires
 has come.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeAlias
 

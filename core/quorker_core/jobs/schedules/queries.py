@@ -1,8 +1,6 @@
 """Answers reads of recurring jobs, singly or in pages by id. Pages have only the beginning of long
 arguments."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Annotated, Final
 

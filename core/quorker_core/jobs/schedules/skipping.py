@@ -8,8 +8,6 @@ The store keeps no count of skipped slots. A slot was skipped if it is later tha
 of the schedule and the creation of the holder.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Stores the table of recurring jobs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Remembers whether a durable job is the only caller that needs its unique or debounced child."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final

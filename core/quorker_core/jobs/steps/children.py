@@ -5,8 +5,6 @@ cancels its children instead, a limited number in each entry, unless the job's p
 The data of the state Deleted says what happens to them, and how many steps were not undone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

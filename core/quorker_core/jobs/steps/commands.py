@@ -1,7 +1,5 @@
 """Declares the step records of durable jobs, and the commands that write them (decision 37)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import takewhile
 from typing import Annotated, Final, Literal, NamedTuple, TypeAlias

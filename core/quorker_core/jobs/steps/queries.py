@@ -1,7 +1,5 @@
 """Reads the step records and the unread signals of a job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final

@@ -5,8 +5,6 @@ signal gives up its key, so that the sender can correct it (decision 185). Only 
 type, and it reports a skip with the name of its next wait, `RECEIVE_AGAIN`.
 """
 
-from __future__ import annotations
-
 from quorker_core.jobs.options.unique_keys import is_taken
 from quorker_core.jobs.steps.commands import SIGNAL_KEY_MS, SignalJob
 from quorker_core.jobs.steps.table import SignalKey

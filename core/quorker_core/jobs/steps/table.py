@@ -1,7 +1,5 @@
 """Stores the step records and mailboxes of durable jobs, with indexes of their open waits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import Any, Final, NamedTuple, TypeAlias

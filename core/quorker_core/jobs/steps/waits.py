@@ -5,8 +5,6 @@ job parks, and when its time, signal or awaited job arrives. The outcome goes in
 the log decides every race and all replays agree.
 """
 
-from __future__ import annotations
-
 from itertools import dropwhile, islice
 
 from quorker_core import packing

@@ -4,8 +4,6 @@ transaction. The API's last call, `Maintain`, belongs to the kernel.
 Units: `*_ms` is a duration in milliseconds of log time, counted from the moment of the call.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar, Final, TypeAlias, cast, get_args
 
 from quorker_core.frozen import record

@@ -5,8 +5,6 @@ transaction has passed its preconditions and the capacity check, no call in it c
 must be undone. Calls may set any state: `lifecycle.TRANSITIONS` does not apply to them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeAlias, assert_never

@@ -4,8 +4,6 @@ The caller of the storage API names a job's queue each time it adds the job to o
 own options need not name that queue. Notes exist from level 9 on.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import chain

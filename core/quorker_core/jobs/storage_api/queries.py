@@ -4,8 +4,6 @@ Missing keys read as empty. Ranges are zero-based and inclusive. Expired keys ar
 command evicts them.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.commands import bounds

@@ -4,8 +4,6 @@ Rows are sorted by (kind, key). A long key is cut into segments by its content a
 same state always gives the same rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from math import isnan

@@ -1,8 +1,6 @@
 """Declares the commands that change the rule of a tenant or limit key, or lend a running job's
 share of a limit to another job."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal, TypeAlias
 
 from quorker_core.jobs.commands import bounds

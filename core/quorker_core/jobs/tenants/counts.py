@@ -4,8 +4,6 @@ The counts follow from jobs, leases and queue entries, so a restore rebuilds the
 unfinished jobs and without a rule is forgotten.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final

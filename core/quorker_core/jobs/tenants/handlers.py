@@ -1,7 +1,5 @@
 """Changes the rules of tenants and limit keys, and applies them to jobs that wait or start."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

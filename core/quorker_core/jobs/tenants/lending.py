@@ -9,8 +9,6 @@ keeps it idle while `is_lent` is true (see `quorker.client.lending`). So no more
 the limit allows. Only concurrency is lent: order, rates, pauses and expiry apply as usual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final

@@ -9,8 +9,6 @@ several tenants takes turns like one more tenant, and its tenants take turns wit
 makes only one offer, so a key that opens or closes does not visit its tenants.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from typing import Final, Literal, NamedTuple, TypeAlias

@@ -6,8 +6,6 @@ A continuation joins only when it is released, because it could otherwise be ahe
 waits for. A failed job with the setting "hold" stays until it succeeds or is deleted.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

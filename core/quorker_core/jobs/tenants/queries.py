@@ -1,7 +1,5 @@
 """Answers reads of tenants, of rules that were set at run time, and of held ordered keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice

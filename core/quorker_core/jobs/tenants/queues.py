@@ -4,8 +4,6 @@ An entry with a limit key waits in a limit queue (`limiters.py`). An entry with 
 offer in that tenant's lane (`turns.py`). All other entries are in the kernel's priority levels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final

@@ -6,8 +6,6 @@ log entry, so a sweep updates them over several entries. Meanwhile, dispatch upd
 copy before it starts a job.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import Final, NamedTuple
 

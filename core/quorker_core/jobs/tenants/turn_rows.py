@@ -6,8 +6,6 @@ and leases. So this table is restored after those tables have rebuilt the lanes,
 virtual time of each lane's last turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any, Final

@@ -13,8 +13,6 @@ Prefetching stops at the first such job, so the order of the queues is kept.
 `FetchJobs` also grants jobs without slots, to a client that polls instead of subscribing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

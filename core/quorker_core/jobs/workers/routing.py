@@ -8,8 +8,6 @@ at a time. From then on, only the job that causes the deaths gets closer to quar
 (decision 26).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeAlias
 

@@ -1,8 +1,6 @@
 """Starts the guest's program, and reports its exception. If the round removes a sync, that happens
 before anything imports the edited module."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import traceback

@@ -1,7 +1,5 @@
 """Mounts each state that the host loads into the drives, and carries out the host's order."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Makes backups and restores them, with the commands of an operator, and reads these copies."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

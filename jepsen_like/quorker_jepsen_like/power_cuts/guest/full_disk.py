@@ -4,8 +4,6 @@ The member must refuse new jobs, finish the jobs that it has, and accept jobs ag
 space. The power then fails on a full disk, so the next boot also starts on one.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -1,8 +1,6 @@
 """Runs the members in the guest. As a program, this module is `quorker node` with the sizes of
 the round."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Reports the jobs that each member has."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Enqueues and runs jobs, takes locks and makes backups, and reports each acknowledgement."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from itertools import count

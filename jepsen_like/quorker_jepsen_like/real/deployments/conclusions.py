@@ -4,8 +4,6 @@ Counts must be equal, and times must lie within a tolerance. Chance decides when
 renewals and elections fall, so a real run agrees if it agrees with one of several seeds.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

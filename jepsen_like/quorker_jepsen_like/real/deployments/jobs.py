@@ -6,8 +6,6 @@ The process runs the usual command, but with the copy that `Declarations` makes 
 process that starts later. Sync tasks run in real worker processes, under the real watchdog.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ Ids differ between the runs, and so may the order of jobs. A job is the same if 
 has made it, or the same schedule for the same slot. Equal operations are paired in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

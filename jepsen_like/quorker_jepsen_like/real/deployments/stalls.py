@@ -3,8 +3,6 @@
 The runner's proxies carry all connections, so its stall is a partition that the file does not plan.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

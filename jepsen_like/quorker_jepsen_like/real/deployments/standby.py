@@ -3,8 +3,6 @@
 A standby imports quorker, prints a line, and waits for one line of JSON that says what it becomes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

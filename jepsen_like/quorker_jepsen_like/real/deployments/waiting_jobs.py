@@ -1,7 +1,5 @@
 """Asks a real cluster what its unfinished jobs wait for, and ends that for the final checks."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

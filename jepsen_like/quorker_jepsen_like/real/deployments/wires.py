@@ -1,7 +1,5 @@
 """Implements proxies whose two directions can each be cut and delayed."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ a file while it works, and the runner notes when that lock becomes free. This mo
 so that such a process starts soon.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Who may use the HTTP API."""
 
-from __future__ import annotations
-
 import pytest
 
 JOBS = "/api/v1/jobs"

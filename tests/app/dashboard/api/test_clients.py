@@ -1,7 +1,5 @@
 """The clients in docs/reference/http-api.md run as written."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

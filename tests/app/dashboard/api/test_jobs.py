@@ -1,7 +1,5 @@
 """The HTTP API: enqueue, wait, search and change."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The HTTP API of queues, recurring jobs, batches, workers, limits and locks."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """The stream of changes of jobs."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Files with the jobs that match a search."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The HTTP API of three members, of which one stops."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.local_cluster import local_cluster

@@ -1,7 +1,5 @@
 """Frames of libraries are folded."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker.dashboard.pages.jobs import parts_of

@@ -1,7 +1,5 @@
 """The pages of the batches."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

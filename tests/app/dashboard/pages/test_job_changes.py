@@ -1,7 +1,5 @@
 """The buttons of jobs."""
 
-from __future__ import annotations
-
 import pytest
 
 OWN = {"Sec-Fetch-Site": "same-origin"}

@@ -1,7 +1,5 @@
 """The arguments of waiting and failed jobs can be edited."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Changes of all jobs that match, and of selected ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker.admin import bulk

@@ -1,7 +1,5 @@
 """The pages as a browser without JavaScript sees them."""
 
-from __future__ import annotations
-
 import csv
 from contextlib import suppress
 

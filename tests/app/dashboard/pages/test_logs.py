@@ -1,7 +1,5 @@
 """The page that shows the log of a member."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.errors import Rejected

@@ -1,7 +1,5 @@
 """The page that lists who did what."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker.dashboard.pages import logs

@@ -1,7 +1,5 @@
 """The page about the members."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The overview, and the pages of queues and tasks."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The page of the recurring jobs."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import get_type_hints

@@ -1,7 +1,5 @@
 """The fault timeline, of a cluster and of recordings."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from types import SimpleNamespace

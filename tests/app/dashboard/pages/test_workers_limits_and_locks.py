@@ -1,7 +1,5 @@
 """The pages of the limits and of the locks."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

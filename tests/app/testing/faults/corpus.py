@@ -3,8 +3,6 @@
 `town` is what the tasks import from the rest of their app; each scenario puts fakes there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tasks for `test_real_faults.py`, which send their own worker a signal."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What tasks may do and what they may not. Worker processes import this, too."""
 
-from __future__ import annotations
-
 import asyncio
 
 import trio

@@ -1,7 +1,5 @@
 """Faults show every typical bug of background jobs, and accuse no right code."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """What `World` simulates also happens to real workers that are killed or frozen."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import signal

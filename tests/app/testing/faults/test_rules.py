@@ -1,7 +1,5 @@
 """Tests refuse and accept what production does."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`World`: every kind of code runs there, in virtual time, and can be struck by faults."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

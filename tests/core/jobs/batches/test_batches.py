@@ -1,7 +1,5 @@
 """Batches of jobs: created whole, counted as their members finish, callbacks fire once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

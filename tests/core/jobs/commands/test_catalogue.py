@@ -1,7 +1,5 @@
 """Commands: fixed numbers, a wire form that decodes to the same command, and checked bounds."""
 
-from __future__ import annotations
-
 import math
 from itertools import product
 from typing import Any

@@ -4,8 +4,6 @@ All of it is about level 4. At level 3 wall time never goes back, so everything 
 time has caught up with the wrong clock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 from typing import Any

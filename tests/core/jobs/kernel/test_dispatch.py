@@ -1,7 +1,5 @@
 """Dispatch: which worker gets which job, in which order, and without needless waiting."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import (

@@ -1,7 +1,5 @@
 """Slots of a worker shared by queues: by weight, or with a number for each."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

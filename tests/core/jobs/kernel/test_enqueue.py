@@ -1,7 +1,5 @@
 """Enqueueing: ids, delays, unique keys and limits. A command creates all its jobs or none."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.bounds import UNTIL_START

@@ -1,7 +1,5 @@
 """Jobs are packed and handled in lists. That saves memory and time, and changes no result."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from concurrent.futures import ProcessPoolExecutor

@@ -1,7 +1,5 @@
 """Reports of workers: fenced by tokens, with all their effects in the same entry."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL

@@ -1,7 +1,5 @@
 """Jobs that are completed with one command end as if each had its own."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Retry delays: Hangfire's curve, lists of delays and exponential backoff, equal on all members."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX

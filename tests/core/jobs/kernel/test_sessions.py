@@ -1,7 +1,5 @@
 """Sessions: opening, renewal, deduplication by sequence, and the release of jobs at their end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

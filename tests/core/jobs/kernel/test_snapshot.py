@@ -1,7 +1,5 @@
 """Snapshots: canonical bytes, restored exactly or refused as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Locks of sessions: fenced, fair, and released with their session or at their time to live."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import AcquireLock, CloseSession, KeepAlive, ReleaseLock

@@ -1,7 +1,5 @@
 """Deleting, requeueing and rescheduling jobs in every state, and the limits of the store."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import (

@@ -1,7 +1,5 @@
 """Jobs that wait can get other arguments, and keep everything else."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A paused worker finishes its running jobs and takes no new ones. The pause goes by name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Continuations: released when their parent meets their condition, deleted when it cannot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Jobs with a latest start: from when it counts, and when they are deleted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

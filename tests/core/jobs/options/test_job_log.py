@@ -1,7 +1,5 @@
 """Progress and log lines of running jobs: kept with the job, fenced and bounded."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

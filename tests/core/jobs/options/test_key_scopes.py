@@ -1,7 +1,5 @@
 """From level 9 on, a unique key belongs to a group and a tenant, unless it is global."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

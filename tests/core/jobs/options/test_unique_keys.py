@@ -1,7 +1,5 @@
 """The store says whether a unique key returned an existing job, and keeps that job."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueUnique, NewJob

@@ -1,7 +1,5 @@
 """Queries: any input gets a value or a `QueryError`, and no query scans all jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

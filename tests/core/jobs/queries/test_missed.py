@@ -1,7 +1,5 @@
 """What a reconnecting client learns about its session, also from a member that lags behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import CloseSession, EnqueueJobs, FetchJobs, OpenSession, Subscribe

@@ -4,8 +4,6 @@ The cost is counted in executed bytecode, not in time. Copying or sorting an ind
 does not count here; `bench/` would show it.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from types import FrameType

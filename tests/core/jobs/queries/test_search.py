@@ -1,7 +1,5 @@
 """Searches find the same jobs as a full scan, in pages of bounded cost; statistics of tasks."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from typing import Any
 

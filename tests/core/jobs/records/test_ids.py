@@ -1,7 +1,5 @@
 """Job ids: fixed width, sorted by creation, in an alphabet without look-alike letters."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The table of job states and their legal transitions."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob

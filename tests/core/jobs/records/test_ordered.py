@@ -1,7 +1,5 @@
 """Sorted rows in buckets, and the expiry index built on them, against plain sorted lists."""
 
-from __future__ import annotations
-
 from bisect import insort
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Timelines behave like a sorted list."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

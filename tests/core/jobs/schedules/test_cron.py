@@ -1,7 +1,5 @@
 """Cron: the slots of an expression, invalid expressions and daylight saving time."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import TypeAlias

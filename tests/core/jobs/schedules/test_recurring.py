@@ -1,7 +1,5 @@
 """Recurring jobs: their commands, misfire policies, and a full store."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.errors import Rejected

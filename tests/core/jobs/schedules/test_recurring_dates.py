@@ -1,7 +1,5 @@
 """Recurring jobs with a start date and an end date have no slots outside of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import (

@@ -3,8 +3,6 @@
 In the last tests, leaders with different clocks propose outdated steps.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tables of sets, lists, hashes, counters and servers: order, limits, expiry, canonical rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from typing import Any

@@ -1,7 +1,5 @@
 """Locks of the storage API: owned by name, leased, fenced; they exclude those of sessions."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import AcquireLock, Maintain, TryLock, Unlock

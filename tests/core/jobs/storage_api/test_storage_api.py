@@ -1,7 +1,5 @@
 """Storage API calls on jobs, queues and fetched jobs. Each test also runs on a restored twin."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorker_core.jobs.commands.catalogue import (

@@ -1,7 +1,5 @@
 """Transactions of storage API calls: all or nothing, in order, with a value for each."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Concurrency and rate limits by key, for every way in which a job can start."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Defines the `Outbox` of a Django project, which can be created before the models are loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager
 from threading import current_thread, main_thread

@@ -1,7 +1,5 @@
 """Defines the table of the outbox. `quorker.outbox.NewRow` describes its columns."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from quorker.outbox import TABLE_NAME

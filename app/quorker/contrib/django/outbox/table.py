@@ -1,7 +1,5 @@
 """Implements the statements of the outbox for Django. This module needs the models to be loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from django.db import connections

@@ -4,8 +4,6 @@ The command passes what the settings say through the variables that every comman
 So it has all commands and options of `quorker`, and an option on the command line still wins.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -23,6 +23,7 @@ from typing import Final
 from deployments import cpu_seconds
 from features.interfaces import Timed
 from rounds import parser_of
+lazy from features.groups import GROUPS
 
 FACTORS: Final = (1, 10, 100)
 GROWTH_MAX: Final = 2.0
@@ -74,8 +75,6 @@ def count_growing(groups: Mapping[str, tuple[Callable[[int], Timed], int]], home
 
 
 def main() -> int:
-    from features.groups import GROUPS  # This imports Django and SQLAlchemy.
-
     parser = parser_of(__doc__)
     parser.add_argument("--groups", nargs="+", choices=GROUPS, default=[*GROUPS])
     given = parser.parse_args()

@@ -20,6 +20,7 @@ from typing import Final
 from uuid import UUID
 
 from pydantic import BaseModel
+lazy from servers import LAST_RELEASE, python_of
 
 from quorker import App
 from quorker.values.payload import decode_call
@@ -111,8 +112,6 @@ def measure(address: str) -> dict[str, float]:
 
 
 def main() -> int:
-    from servers import LAST_RELEASE, python_of
-
     pythons = [str(python_of(LAST_RELEASE)), sys.executable]
     rounds: list[list[dict[str, float]]] = [[], []]
     with (

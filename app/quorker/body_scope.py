@@ -6,16 +6,14 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from datetime import datetime
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
+lazy from concurrent.futures import Future
+lazy from uuid import UUID
 
 from quorker.errors import NotInJob
 from quorker.values.aliases import Annotation, Args, CoroutineOf, Kwargs
 from quorker.values.checks import Duration
 from quorker_core.packing import Decoded, UserValue
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-    from uuid import UUID
 
 T = TypeVar("T")
 

@@ -17,10 +17,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, overload
 from weakref import WeakKeyDictionary
 
+lazy import trio
+
 from quorker.body_scope import DurableCalls, current_step
 from quorker.errors import NotInJob
 from quorker.retry import own_headers
-from quorker.runtime.late_imports import trio
 from quorker.values.checks import checked_option
 from quorker.values.printable import without_surrogates
 from quorker_core.errors import InvalidInput, QuorkerError

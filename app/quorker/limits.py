@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 from string import Formatter
 from typing import Final, Literal, TypeAlias
+lazy import hashlib
 
 from quorker.values.aliases import Annotation, Args, Kwargs
 from quorker.values.checks import Duration, checked_option, milliseconds
@@ -503,8 +504,6 @@ def _digest_class(kind: type[UserValue], salt: str) -> type:
     displayed, so the digest is slow to compute. Processes compare it, so it must never change."""
 
     def digest(secret: UserValue) -> str:
-        import hashlib  # Imported here: it loads OpenSSL, which most processes do not need.
-
         text = repr(in_fixed_order(secret.get_secret_value(), salt))
         return f"<secret {hashlib.pbkdf2_hmac('sha256', text.encode(), salt.encode(), 10_000, 12).hex()}>"
 

@@ -38,6 +38,8 @@ from quorker_transport.connection import Connection, Status
 from quorker_transport.machine import this_machine
 from quorker_transport.member.config import ANY_PORT, NodeConfig
 from quorker_transport.network.tls import TlsPaths
+lazy from quorker_transport.member.node import Node
+lazy from quorker_transport.member.start import open_node
 
 __all__ = [
     "MachineConnection",
@@ -199,8 +201,6 @@ class MachineConnection:
         raise TimeoutError(f"no other answer arrived within {seconds:g} s")
 
     async def _wait_for_leadership(self, *, leads: bool) -> None:
-        from quorker_transport.member.node import Node  # Clients load no server code.
-
         if not isinstance(node := self._connection, Node):
             raise InvalidInput("a client never leads: use the connection of open_member")
         while node.is_leader != leads:
@@ -335,8 +335,6 @@ def open_member(
     addresses = members or {}
 
     def open_connection() -> AbstractAsyncContextManager[Connection]:
-        from quorker_transport.member.start import open_node  # Clients load no server code.
-
         check_machine(machine)
         config = NodeConfig(
             machine=machine,

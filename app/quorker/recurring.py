@@ -7,7 +7,6 @@ from typing import Final, NamedTuple, TypedDict
 from quorker.options import Misfire
 from quorker.records import instant
 from quorker.retry import MANAGED
-from quorker.runtime.late_imports import cron_calendar
 from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.values.payload import call_values
@@ -21,6 +20,7 @@ from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.commands import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
 from quorker_core.packing import UserValue
 from quorker_transport.loggers import get_logger
+lazy from quorker_core.jobs.schedules import cron as cron_calendar
 
 logger = get_logger("quorker.recurring")
 

@@ -3,21 +3,16 @@ changes are recorded in the audit trail."""
 
 import builtins
 from datetime import datetime
-from typing import TYPE_CHECKING, TypedDict, Unpack
+from typing import TypedDict, Unpack
 
 from quorker.client.operations import Operation, OperationHost, converted, run_async, run_sync
 from quorker.limits import Rate
 from quorker.options import known_options
 from quorker.records import instant
-from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import author_or_default
 from quorker_core.frozen import record
-
-if TYPE_CHECKING:
-    from quorker.admin import rules
-    from quorker_core.jobs.queries.rows import HeldKeyRow
-else:  # Import on first use, because most processes never change a rule.
-    rules = LateModule("quorker.admin.rules")
+lazy from quorker.admin import rules
+lazy from quorker_core.jobs.queries.rows import HeldKeyRow
 
 
 class TenantSettings(TypedDict, total=False):

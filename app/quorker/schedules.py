@@ -39,6 +39,8 @@ from quorker_core.jobs.schedules.commands import (
 from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency
+lazy from quorker_core.jobs.schedules.queries import recurring_row
+lazy from quorker_core.jobs.schedules.table import Recurring
 
 Change: TypeAlias = PauseRecurring | TriggerRecurring
 
@@ -256,10 +258,6 @@ def _is_about_to_store(app: AppHost, recurring_id: str) -> bool:
 
 
 def _declared_row(command: SetRecurring) -> RecurringRow:
-    # A client has no other use for the modules of the store.
-    from quorker_core.jobs.schedules.queries import recurring_row
-    from quorker_core.jobs.schedules.table import Recurring
-
     now_wt = wall_ms()
     (start_wt, end_wt) = dates_of(command)
     timing = command.cron, command.zone, command.every_ms, command.misfire, command.grace_ms

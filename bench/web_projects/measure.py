@@ -10,10 +10,10 @@ import sys
 import time
 from pkgutil import resolve_name
 
+lazy from quorker_sim import Postgres
+
 
 def setup(simulation):
-    from quorker_sim import Postgres
-
     prepare, spent = Postgres.prepare, []
 
     def timed(*arguments, **named):

@@ -6,13 +6,12 @@ import sysconfig
 import venv
 from hashlib import sha256
 from pathlib import Path
+lazy import fcntl  # Windows lacks it.
 
 
 def python_with(wheel: Path) -> Path:
     """Return the path of a Python interpreter that has this wheel installed. The first process that
     needs the wheel installs it, while other processes wait."""
-    import fcntl  # Windows lacks it.
-
     folder = Path(sys.prefix) / "released" / sha256(wheel.read_bytes()).hexdigest()[:16]
     folder.parent.mkdir(exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:

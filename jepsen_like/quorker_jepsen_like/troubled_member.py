@@ -7,6 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+# The clock must be replaced before quorker is imported.
+lazy from quorker.members.local_members import run_member
+
 PROGRAM: Final = (
     *(sys.executable, "-c"),
     "from quorker_jepsen_like.troubled_member import run; raise SystemExit(run())",
@@ -37,8 +40,6 @@ def run() -> int:
     read_clock_from(os.open(os.environ[_CLOCK], os.O_RDONLY | os.O_CLOEXEC))
     if os.environ[_CLOSED_LOG] == "1":
         _lose_log()
-    from quorker.members.local_members import run_member
-
     return run_member()
 
 

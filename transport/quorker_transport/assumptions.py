@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import wraps
 from typing import Final
+lazy import concurrent.futures
 
 from quorker_core.errors import ConfigurationError
 from quorker_transport.loggers import get_logger
@@ -61,11 +62,9 @@ def _problem_of(check: Callable[[], bool], about: str) -> str:
 
 def in_own_thread(check: Callable[[], bool]) -> bool:
     """Run a check that starts an event loop, because the calling thread may already have one."""
-    # Import it here, because `import quorker` does not need it.
-    from concurrent.futures import ThreadPoolExecutor
 
     def wait_for_thread() -> bool:
-        with ThreadPoolExecutor(1, "quorker-check") as pool:
+        with concurrent.futures.ThreadPoolExecutor(1, "quorker-check") as pool:
             return pool.submit(check).result()
 
     # In the context of a simulated program, the thread or the wait for it would be simulated.

@@ -7,15 +7,13 @@ Implemented by `member/node.py`, `client/client.py` and `member/memory.py`.
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias
+from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, PrefetchJobs, SlotAllocation
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
-
-if TYPE_CHECKING:  # Worker processes start sooner without trio.
-    from quorker_transport.lock_waits import LockWaits
+lazy from quorker_transport.lock_waits import LockWaits
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
 

@@ -2,6 +2,7 @@
 
 import errno
 import os
+lazy import fcntl  # Windows lacks this module.
 
 from quorker_transport.systems import IS_WINDOWS
 
@@ -11,6 +12,4 @@ def lock_file(handle: int, *, wait: bool = False) -> None:
     another `OSError` if the system has no such locks."""
     if IS_WINDOWS:
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
-    import fcntl  # Windows lacks this module.
-
     fcntl.flock(handle, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -17,16 +17,15 @@ import math
 import sys
 from contextlib import suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+lazy import trio
 
 from quorker_core.errors import NotApplied, QuorkerError, Unknown
 from quorker_core.jobs.commands.catalogue import AcquireLock, FetchNext, ReleaseLock, RequeueFetched
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_transport.connection import Connection
-
-if TYPE_CHECKING:
-    import trio
 
 CLEAN_UP_SECONDS: Final = 1.0
 
@@ -49,8 +48,6 @@ class _Request:
     """Follows one request, and gives its grant back if the caller has stopped waiting."""
 
     def __init__(self, connection: Connection, command: FetchNext | AcquireLock) -> None:
-        import trio
-
         self._connection = connection
         self._command = command
         self._loop = trio.lowlevel.current_trio_token()
@@ -106,8 +103,6 @@ def give_back_nowait(
     def on_outcome(value: Decoded, error: QuorkerError | None) -> None:
         connection.locks.clean_up_began = math.inf
         if isinstance(error, Unknown) and isinstance(command, ReleaseLock):
-            import trio
-
             # The session has ended, but a lock with a time to live outlasts its session.
             loop = trio.lowlevel.current_trio_token()
             loop.run_sync_soon(copy_context().run, lambda: give_back_nowait(connection, command))
@@ -131,8 +126,6 @@ async def give_back(
     A cancellation shortens the wait, and is raised only by the caller's next checkpoint. So the
     caller can give back several things, and can still return the result of a commit.
     """
-    import trio
-
     answered = trio.Event()
 
     def on_outcome(value: Decoded, error: QuorkerError | None) -> None:
@@ -146,8 +139,6 @@ async def give_back(
 
 
 async def _wait_for_reply(connection: Connection, answered: trio.Event, seconds: float) -> None:
-    import trio
-
     if answered.is_set():
         await trio.lowlevel.cancel_shielded_checkpoint()
         return

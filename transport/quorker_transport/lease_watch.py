@@ -7,15 +7,14 @@ can get the lease, even if it is cut off from the cluster.
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
+from typing import Final, NamedTuple, TypeAlias, cast
+
+lazy import trio
 
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.signatures import signature_of
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
-
-if TYPE_CHECKING:  # Worker processes start sooner without trio.
-    import trio
 
 WATCH_SECONDS: Final = 0.2  # short, because timers stop while the machine is suspended
 NO_SESSION: Final = 0

@@ -13,15 +13,13 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
+lazy from pathlib import Path
+
+lazy import trio
 
 from quorker_core.disk.filesystem import FileSystem, OpenFile
 from quorker_core.wire.instance import INSTANCE_BYTES
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    import trio
 
 T = TypeVar("T")
 

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from typing import Final
+lazy import resource  # Windows lacks this module.
 
 from quorker_transport.systems import IS_WINDOWS
 
@@ -13,8 +14,6 @@ limit (`OPEN_MAX` in its manual page setrlimit(2))."""
 
 def file_limit_max() -> int:
     """Return how many files the system lets this process ask for, up to `FILES_WANTED`."""
-    import resource  # Windows lacks this module.
-
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     return FILES_WANTED if hard == resource.RLIM_INFINITY else min(FILES_WANTED, hard)
 
@@ -23,8 +22,6 @@ def raise_file_limit() -> None:
     """Let this process open as many files as the system allows it, up to `FILES_WANTED`."""
     if IS_WINDOWS:  # Only simulated members run there.
         return
-    import resource
-
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (file_limit_max(), FILES_ON_MACOS):
         if soft != resource.RLIM_INFINITY and soft < wanted:

@@ -17,6 +17,8 @@ from functools import partial
 from traceback import walk_tb
 from typing import Final, cast
 
+lazy import trio
+
 from quorker_core.errors import QuorkerError, StorageFailed
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.loggers import get_logger
@@ -48,8 +50,6 @@ class SideWork:
         if error is None or any(isinstance(each, StorageFailed) for each in _leaves(error)):
             return False
         if isinstance(error, BaseExceptionGroup):
-            import trio
-
             # A cancellation may be dropped from a group, because trio repeats it at the next await.
             error = cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1]
         if not isinstance(error, Exception):
@@ -78,8 +78,6 @@ class SideWork:
 
 async def keep_running(what: str, work: Callable[[], Awaitable[object]]) -> None:
     """Run side work until it returns, and start it again after each error."""
-    import trio
-
     side_work = SideWork(what)
     while True:
         with side_work:
@@ -107,8 +105,6 @@ def side_thread(name: str, work: Callable[[], object]) -> threading.Thread:
 
 def cause_of(error: BaseException) -> str:
     """Describe the error that ends a process, or all errors of a group, without tracebacks."""
-    import trio
-
     causes = [each for each in _leaves(error) if not isinstance(each, trio.Cancelled)]
     texts = [str(each) if isinstance(each, QuorkerError | OSError) else repr(each) for each in causes]
     return "; ".join(dict.fromkeys(texts))

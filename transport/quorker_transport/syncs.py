@@ -11,6 +11,7 @@ import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Final
+lazy import fcntl  # Windows lacks this module.
 
 from quorker_transport.systems import IS_WINDOWS
 
@@ -24,8 +25,6 @@ _HAS_DATA_SYNC: Final = hasattr(os, "fdatasync")
 def sync_file(handle: int) -> None:
     """Make the contents and the metadata of an open file or directory durable."""
     if sys.platform == "darwin":
-        import fcntl  # Windows lacks this module.
-
         try:
             fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
             return

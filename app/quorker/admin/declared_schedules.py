@@ -38,11 +38,12 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final, Literal
 
+lazy import trio
+
 from quorker.admin.declared_tasks import publish
 from quorker.client.lock_requests import LockRequest, join_line, submit_release
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.recurring import managing_app
-from quorker.runtime.late_imports import trio
 from quorker.schedules import list_recurring, store_recurring
 from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected

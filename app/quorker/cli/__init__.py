@@ -11,11 +11,14 @@ import importlib.util
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
 from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
+lazy from quorker.cli.program import run
+lazy from quorker.runtime.early_process import early_process
+lazy from quorker.runtime.exiting import exit_despite_threads
 
 THREADS_SECONDS: Final = 5.0  # At exit, a member or worker waits this long for the app's threads.
 EXIT_SECONDS_MAX: Final = 15.0
@@ -32,22 +35,12 @@ def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) ->
     is_first = arguments is None and "quorker.application" not in sys.modules
     code = EXIT_REFUSED
     try:
-        with _early_process() if is_first and "worker" in words[:1] else nullcontext():
-            from quorker.cli.program import run  # This import fails without the `cli` extra.
-
+        with early_process() if is_first and "worker" in words[:1] else nullcontext():
             code = run(words, is_first=is_first)
     finally:
         if (is_program or arguments is None) and words and words[0] in _RUNNING_TASKS:
-            from quorker.runtime.exiting import exit_despite_threads  # Other commands start sooner.
-
             exit_despite_threads(partial(_exit_now, code), THREADS_SECONDS, EXIT_SECONDS_MAX)
     return code
-
-
-def _early_process() -> AbstractContextManager[None]:
-    from quorker.runtime.early_process import early_process  # Other commands start sooner.
-
-    return early_process()
 
 
 def _exit_now(code: int) -> None:

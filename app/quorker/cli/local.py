@@ -27,6 +27,8 @@ from quorker_transport.directory.errors import errors_naming
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.syncs import make_directories
 from quorker_transport.systems import refuse_windows
+lazy from quorker.demo.story import Demo, Script
+lazy from quorker.members.loopback_addresses import free_addresses, is_free
 
 NODES_MAX: Final = 9
 FIRST_PORT: Final = 7701
@@ -70,8 +72,6 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
 
 async def show_dashboard(listen: str, members: Sequence[str], report: Callable[[str], None]) -> None:
     """Serve the dashboard of these members at `listen`, or on a free port if that port is taken."""
-    from quorker.members.loopback_addresses import is_free
-
     listen = listen if is_free(parse_endpoint(listen, listening=True).port) else "127.0.0.1:0"
     client = ClientOptions(address=tuple(members))
     try:
@@ -97,8 +97,6 @@ def _directory(options: DevOptions) -> Generator[Path]:
 
 
 def _addresses(options: DevOptions) -> list[str]:
-    from quorker.members.loopback_addresses import free_addresses, is_free
-
     if not options.port:
         return free_addresses(options.nodes)
     check_range("--port", options.port, 0, PORT_MAX)
@@ -129,8 +127,6 @@ async def demo(*, options: DemoOptions = DemoOptions()) -> int:
     job was lost, is stuck or completed twice.
     """
     refuse_windows("`quorker demo`")
-    from quorker.demo.story import Demo, Script  # Only this command needs it.
-
     if options.jobs < 1 or options.kills < 0:
         raise InvalidInput("--jobs must be at least 1, --kills at least 0")
     default = Script()

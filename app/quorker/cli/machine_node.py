@@ -1,16 +1,12 @@
 """`quorker node MODULE:Class` runs a member of a user's state machine."""
 
-from typing import TYPE_CHECKING
-
 import trio
 
 from quorker.cli import serving
 from quorker.connection_context import new_monitor
 from quorker.machines import StateMachine, open_member
 from quorker_core.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from quorker.cli.node import NodeOptions
+lazy from quorker.cli.node import NodeOptions
 
 
 async def run_machine(machine: type[StateMachine], options: NodeOptions) -> None:

@@ -10,10 +10,9 @@ from quorker.telemetry.task_logging import LogFormat
 from quorker.values.checks import parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.lifecycle import STATES
+lazy from quorker.options import QueueChoice, WorkerSlots
 
 if TYPE_CHECKING:
-    from quorker.options import QueueChoice, WorkerSlots
-
     StateChoice: TypeAlias = str
     SearchedState: TypeAlias = str
 else:

@@ -15,19 +15,19 @@ done its work therefore does not time out while its result is converted.
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy import trio
+lazy from trio import CapacityLimiter
+lazy from trio.lowlevel import RunVar
 
 from quorker.client.large_values import uses_threads
 from quorker.client.operations import Operation
-from quorker.runtime.late_imports import in_trio_run, trio
+from quorker.runtime.late_imports import in_trio_run
 from quorker.values.differences import SCALARS
 from quorker.values.payload import decode_result, is_large
 from quorker.values.references import MARK
 from quorker_core.packing import UserValue
-
-if TYPE_CHECKING:  # Worker processes start sooner without trio.
-    from trio import CapacityLimiter
-    from trio.lowlevel import RunVar
 
 FEW_BYTES_MAX: Final = 16 * 1024
 THREADS_MAX: Final = 2  # More threads would only take turns at the GIL, ahead of the loop.

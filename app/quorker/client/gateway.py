@@ -11,14 +11,17 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
+lazy import asyncio
+
+lazy import trio
 
 from quorker.body_scope import current_body
 from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock
 from quorker.context import sole_job
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
-from quorker.runtime.late_imports import asyncio, in_trio_run, trio
+from quorker.runtime.late_imports import in_trio_run
 from quorker.values.aliases import CoroutineOf
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
@@ -34,11 +37,9 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 from quorker_transport.lease_watch import why_lost
 from quorker_transport.side_work import SideWork
-
-if TYPE_CHECKING:  # Worker processes start sooner without these imports.
-    from quorker_transport.client.coalescing import OnAnswer
-    from quorker_transport.client.direct_sender import DirectSender
-    from quorker_transport.client.session_driver import SessionDriver
+lazy from quorker_transport.client.coalescing import OnAnswer
+lazy from quorker_transport.client.direct_sender import DirectSender
+lazy from quorker_transport.client.session_driver import SessionDriver
 
 
 @record

@@ -15,10 +15,12 @@ of libraries do not count.
 import threading
 from collections.abc import Collection, Iterator
 from typing import Any, Final
+lazy import asyncio
+
+lazy import trio
 
 from quorker.client.gateway import async_library
 from quorker.context import is_of_current_job, own_task
-from quorker.runtime.late_imports import asyncio, trio
 from quorker_transport.assumptions import assumption, in_own_thread
 
 _OWN_TASKS: Final = ("quorker.client.", "quorker_transport.")

@@ -1,12 +1,11 @@
 """Mounts the dashboard in the URLs of a Django project."""
 
-from typing import TYPE_CHECKING
-
 from quorker.application import App
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
 from quorker_core.optional import installed_by
+lazy from quorker.dashboard.sync_views import AsyncBody, SyncAllow, SyncBody, SyncDashboard, SyncRequest
 
 with installed_by("quorker[django]"):
     from django.core.handlers.asgi import ASGIRequest
@@ -14,9 +13,6 @@ with installed_by("quorker[django]"):
     from django.http.response import HttpResponseBase
     from django.urls import URLPattern, path
     from django.views.decorators.csrf import csrf_exempt
-
-if TYPE_CHECKING:
-    from quorker.dashboard.sync_views import SyncAllow
 
 
 def dashboard(
@@ -35,8 +31,7 @@ def dashboard(
             `app` already.
     """
     with needing_extra():
-        from quorker.dashboard.sync_views import AsyncBody, SyncBody, SyncDashboard, SyncRequest
-    pages = SyncDashboard(app, allow)
+        pages = SyncDashboard(app, allow)
     opener = None if connection is None else PerProcessConnection(app, connection=connection)
 
     def show(request: HttpRequest, below: str = "") -> HttpResponseBase:

@@ -23,6 +23,7 @@ from quorker.telemetry.task_logging import enable_own_loggers, is_console
 from quorker_core.errors import ConfigurationError
 from quorker_core.optional import installed_by
 from quorker_transport.loggers import get_logger
+lazy from quorker.runtime.distributions import foreign_distribution
 
 with installed_by("quorker[django]"):
     import django
@@ -81,9 +82,6 @@ def _import_tasks_of(config: AppConfig) -> None:
 
 
 def _foreign_package(module: str) -> str:
-    # Imported here, because importing it is slow, and only needed after an error.
-    from quorker.runtime.distributions import foreign_distribution
-
     names = (getattr(settings, name, None) for name in ("SETTINGS_MODULE", "ROOT_URLCONF"))
     return foreign_distribution(module, [name for name in names if isinstance(name, str)])
 

@@ -12,15 +12,12 @@ keep open is rendered once (`shared_answers`).
 
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+
+lazy from starlette.types import ASGIApp
 
 from quorker_core.errors import ConfigurationError
-
-if TYPE_CHECKING:  # Importing this package must work without the extra `dashboard`.
-    from starlette.types import ASGIApp
-
-    from quorker.application import App
-    from quorker.dashboard.mounted import Allow
+lazy from quorker.application import App
+lazy from quorker.dashboard.mounted import Allow, MountedDashboard
 
 
 def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
@@ -38,8 +35,6 @@ def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
             `("act", "ada")`, names the user for the audit.
     """
     with needing_extra():
-        from quorker.dashboard.mounted import MountedDashboard
-
         return MountedDashboard(app, allow)
 
 

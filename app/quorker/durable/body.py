@@ -9,6 +9,7 @@ from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple, NoReturn, TypeVar
+lazy import asyncio
 
 from quorker.batches import no_such_batch
 from quorker.body_scope import DefaultTimeout, Suspended, current_body
@@ -28,7 +29,6 @@ from quorker.durable.threads import ThreadWork
 from quorker.errors import BadPayload, BatchPending, JobPending, WaitTimeout
 from quorker.job_maker import ArgumentEncoder
 from quorker.jobs import AnyHandle, JobHandle, ReadResult, error_of, no_such_job
-from quorker.runtime.late_imports import asyncio
 from quorker.steps import AnyStep
 from quorker.tasks import AppHost
 from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction

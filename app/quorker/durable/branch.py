@@ -5,6 +5,9 @@ import time
 from collections.abc import Awaitable, Generator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Final, NoReturn
+lazy import asyncio
+
+lazy import trio
 
 from quorker.body_scope import Suspended, line_of
 from quorker.durable.frames import frames_of, own_frames, raise_until_left, stop_tracing
@@ -12,7 +15,7 @@ from quorker.durable.loops import caller, coroutine_of, running_asyncio_task
 from quorker.durable.matching import Compared
 from quorker.durable.run import BodyRun
 from quorker.durable.threads import interrupt_body
-from quorker.runtime.late_imports import asyncio, in_trio_run, trio
+from quorker.runtime.late_imports import in_trio_run
 from quorker.values.failure import NEEDS_RESULT
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place, stem_for

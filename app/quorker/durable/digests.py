@@ -20,6 +20,8 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 from uuid import UUID
 
+lazy import msgspec
+
 from quorker.errors import BadPayload
 from quorker.jobs import JobHandle
 from quorker.values.aliases import Annotation, Args, Kwargs
@@ -189,8 +191,6 @@ def _field_defaults(kind: Annotation) -> Mapping[str, object] | None:
             for each in kind.__attrs_attrs__
         }
     if hasattr(kind, "__struct_fields__"):
-        import msgspec
-
         return {
             each.name: _default(each.default, each.default_factory) for each in msgspec.structs.fields(kind)
         }

@@ -5,8 +5,11 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Final, TypeAlias
+lazy import asyncio
 
-from quorker.runtime.late_imports import asyncio, in_trio_run, trio
+lazy import trio
+
+from quorker.runtime.late_imports import in_trio_run
 
 Caller: TypeAlias = "asyncio.Task[object] | trio.lowlevel.Task | int"
 """Identifies where code runs: an asyncio task, a trio task, or the id of a thread."""

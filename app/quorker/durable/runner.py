@@ -27,6 +27,7 @@ from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.earlier_releases import Release
 from quorker.values.marking import in_durable_job
 from quorker_core.jobs.commands.catalogue import Command, EndRun, JobGrant
+lazy from quorker.telemetry.tracing import without_replayed_spans
 
 
 class RunEnded(BaseException):
@@ -232,8 +233,6 @@ def _muted_replay() -> AbstractContextManager[object]:
     _drop_replayed_lines()
     if "opentelemetry.trace" not in sys.modules:
         return nullcontext()
-    from quorker.telemetry.tracing import without_replayed_spans
-
     return without_replayed_spans()
 
 

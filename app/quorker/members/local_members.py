@@ -12,11 +12,13 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
+lazy import ctypes
 
 import trio
 
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
+lazy from quorker.cli import main
 
 _PROGRAM: Final = (
     *(sys.executable, "-c"),
@@ -253,8 +255,6 @@ def last_lines(log: Path) -> str:
 def run_member() -> int:
     """Run `quorker` in a new member process, after arranging that the process dies with its parent.
     Return the exit code."""
-    from quorker.cli import main
-
     _die_with(int(sys.argv.pop(1)))
     until_ready = _UntilReady(open(sys.stdout.fileno(), "wb", closefd=False))  # noqa: SIM115
     # Also keep the stream in a variable, so that it stays open while `print` still uses it.
@@ -276,8 +276,6 @@ class _UntilReady(io.TextIOWrapper):
 
 def _die_with(starter: int) -> None:
     if sys.platform == "linux":
-        import ctypes
-
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != starter:
         raise SystemExit("the process that started this member is gone")

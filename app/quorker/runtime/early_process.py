@@ -15,6 +15,7 @@ import sys
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
+lazy import resource  # Windows lacks this module.
 
 from quorker.runtime.cpus import usable_cpus
 from quorker.runtime.first_process import continue_in_child
@@ -29,7 +30,7 @@ _STARTER: Final = (
     "import sys; sys.path[:] = filter(None, sys.path); "
     "import json, signal; signal.signal(signal.SIGTERM, lambda *_: None); "
     "sys.path += json.loads(sys.argv[1]); "
-    "import gc; gc.disable(); from quorker.worker.child import main; import quorker.public_names; "
+    "import gc; gc.disable(); from quorker.worker.child import main; import quorker.application; "
     "gc.freeze(); gc.enable(); "
     "sys.path[:], *options = json.loads(sys.stdin.buffer.readline() or sys.exit()); "
     "main(*options, *map(int, sys.argv[2:]))"
@@ -114,8 +115,6 @@ def end_early_process() -> None:
 
 def _inherited() -> tuple[object, ...]:
     """Return what a new process would inherit. Raises `OSError` if a standard stream is closed."""
-    import resource  # Windows lacks this module.
-
     umask = os.umask(0o077)
     os.umask(umask)
     users = os.getuid(), os.geteuid(), os.getgid(), os.getegid(), os.getgroups()

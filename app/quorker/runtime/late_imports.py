@@ -1,17 +1,14 @@
-"""Delays the import of slow modules that declaring tasks does not need.
+"""Imports the slow modules that declaring tasks does not need, before a process runs jobs.
 
-Trio alone takes longer to import than all the rest. Modules that `import quorker` loads therefore
-use a stand-in from this module, which imports trio at its first use. There is also a stand-in for
-asyncio, which only some apps need.
+Trio alone takes longer to import than all the rest. The modules that `from quorker import App`
+loads therefore name it in a `lazy import`.
 """
 
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorker.runtime.unsupported import is_patcher_imported, refuse_green_threads
-
-__all__ = ["asyncio", "cron_calendar", "import_the_rest", "in_trio_run", "platform", "trio"]
 
 _REST: Final = (
     "trio",
@@ -22,35 +19,6 @@ _REST: Final = (
     "uuid",
     "quorker_core.jobs.schedules.cron",
 )
-
-
-class LateModule:
-    """Stands in for a module, and imports it at the first use. It then shares the module's
-    attributes, so later uses do not call `__getattr__`."""
-
-    __slots__ = ("__dict__", "_module_name")
-
-    def __init__(self, module_name: str) -> None:
-        self._module_name = module_name
-
-    def __getattr__(self, name: str) -> object:
-        if name.startswith("_"):  # `inspect` and `copy` try such names on everything
-            raise AttributeError(name)
-        module = import_module(self._module_name)
-        self.__dict__ = vars(module)
-        return getattr(module, name)
-
-
-if TYPE_CHECKING:
-    import asyncio
-    import platform
-
-    import trio
-
-    from quorker_core.jobs.schedules import cron as cron_calendar
-else:
-    asyncio, platform, trio = map(LateModule, ("asyncio", "platform", "trio"))
-    cron_calendar = LateModule("quorker_core.jobs.schedules.cron")
 
 
 def import_the_rest() -> None:

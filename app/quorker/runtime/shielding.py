@@ -2,8 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from typing import Final
-
-from quorker.runtime.late_imports import asyncio
+lazy import asyncio
 
 POLL_SECONDS: Final = 0.02
 

@@ -3,6 +3,7 @@
 import sys
 from functools import cache
 from typing import Final
+lazy import platform
 
 from quorker_core.errors import ConfigurationError
 from quorker_transport.loggers import get_logger
@@ -56,8 +57,6 @@ def refuse_members_and_workers() -> None:
 def refuse_system() -> None:
     """Raise `ConfigurationError` on a system that cannot run jobs, and warn on an untested one."""
     refuse_members_and_workers()
-    import platform  # Imported here, because importing it is slow.
-
     if platform.system() == "Darwin":
         _warn_of_macos()
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):

@@ -5,8 +5,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, Literal, TypeAlias
+lazy import platform
 
-from quorker.runtime.late_imports import platform
 from quorker_core.durations import SECOND_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds

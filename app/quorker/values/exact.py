@@ -19,6 +19,7 @@ from enum import Enum
 from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final
+lazy from zoneinfo import ZoneInfo
 
 from quorker.values.aliases import Annotation
 from quorker_core.packing import EXTENSION_TYPES, Decoded, UserValue, packb, unpackb
@@ -201,8 +202,6 @@ def _duration(text: str) -> timedelta:
 def in_zone(moment: UserValue, name: str) -> UserValue:
     """Return a datetime or a time in the zone of this name. A datetime with an offset stays the
     same instant. Raises `LookupError` if this machine does not know the zone."""
-    from zoneinfo import ZoneInfo
-
     try:
         zone = ZoneInfo(name)
     except (OSError, ValueError, KeyError) as error:

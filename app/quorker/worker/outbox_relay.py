@@ -26,6 +26,7 @@ from quorker.client.gateway import Gateway, QueryRequest
 from quorker.client.operations import run_operation_sync
 from quorker.outbox import ROW_VERSION
 from quorker.records import users_key
+from quorker.tasks import AppHost
 from quorker.telemetry.messaging import OutboxHealth
 from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, ProtocolError, Rejected, abridged
@@ -39,9 +40,8 @@ from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import side_thread
 from quorker_transport.threads import in_thread
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # `NamedTuple` would resolve a lazy import, and few workers have an outbox.
     from quorker.outbox import BaseOutbox, OpenTable, OutboxTable, Row
-    from quorker.tasks import AppHost
 
 logger = get_logger("quorker.outbox")
 

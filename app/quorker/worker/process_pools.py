@@ -22,6 +22,7 @@ from itertools import islice
 from multiprocessing.process import BaseProcess
 from typing import Any, Final
 from weakref import WeakKeyDictionary
+lazy from multiprocessing import forkserver
 
 from quorker_transport.assumptions import assumption
 
@@ -73,8 +74,6 @@ def umask() -> int:
 @cache
 def _follow_fork_server() -> None:
     if "forkserver" in multiprocessing.get_all_start_methods():
-        from multiprocessing import forkserver  # Few workers need it, and its import takes long.
-
         forkserver.connect_to_new_process = _FreshForkServer(forkserver).connect
 
 
@@ -128,7 +127,5 @@ def _is_running_child(pid: int) -> bool:
 
 @assumption("the fields of multiprocessing's fork server", otherwise="jobs cannot use that start method")
 def _fork_server_is_known() -> bool:
-    from multiprocessing import forkserver
-
     server: object = vars(forkserver)["_forkserver"]
     return all(hasattr(server, f"_forkserver_{name}") for name in ("pid", "address", "alive_fd"))

@@ -97,7 +97,7 @@ def test_early_process_exits_quietly_if_its_worker_dies_first(capfd):
 
 
 def test_worker_imports_neither_the_job_store_nor_a_member():
-    code = "import sys, quorker.cli.worker, quorker.worker.worker, quorker.public_names; print(*sys.modules)"
+    code = "import sys, quorker.cli.worker, quorker.worker.worker, quorker.application; print(*sys.modules)"
     modules = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True
     ).stdout.split()

@@ -42,6 +42,7 @@ from quorker.runtime.importing import import_attribute
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
+lazy from quorker.testing.django_tests import gateway_of_test
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -275,8 +276,6 @@ def open_connection_of(app: App) -> Gateway | None:
     for backend in configured_backends():
         if backend.app is app and backend.options.get("open"):
             if is_django_test():
-                from quorker.testing.django_tests import gateway_of_test  # Only tests need this import.
-
                 return gateway_of_test(app)
             backend.open_connection()
     return None

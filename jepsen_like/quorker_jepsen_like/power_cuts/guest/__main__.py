@@ -10,6 +10,7 @@ import quorker_jepsen_like
 from quorker_core.errors import CorruptionError
 from quorker_jepsen_like.power_cuts import events
 from quorker_jepsen_like.power_cuts.plan import ROUNDS, RemovedSync
+lazy from quorker_jepsen_like.power_cuts.guest.boot import follow_orders
 
 
 def _remove_sync(sync: RemovedSync) -> None:
@@ -24,8 +25,6 @@ def _run() -> None:
     plan = ROUNDS[os.environ[events.ROUND_VARIABLE]]
     if plan.removed_sync is not None:
         _remove_sync(plan.removed_sync)
-    from quorker_jepsen_like.power_cuts.guest.boot import follow_orders
-
     follow_orders(plan, int(os.environ[events.BOOT_VARIABLE]))
 
 

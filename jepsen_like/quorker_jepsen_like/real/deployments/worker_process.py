@@ -12,6 +12,7 @@ from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
+lazy import fcntl  # Windows lacks this module.
 
 from quorker.context import current_job
 from quorker.demo.ledger import own_ledger
@@ -44,8 +45,6 @@ def work(orders: str, seconds: float, *, fails: bool, crashes: bool) -> None:
 @contextmanager
 def _working(path: Path) -> Generator[None]:
     """Keep a locked file at this path during the block. It has its lock before it has its name."""
-    import fcntl  # Windows lacks this module.
-
     new = path.with_name(f"new-{path.name}")
     with new.open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -58,8 +57,6 @@ def _working(path: Path) -> Generator[None]:
 
 def newly_killed(folder: Path) -> Iterator[int]:
     """Yield the token of each job whose process has been killed since the last call."""
-    import fcntl  # Windows lacks this module.
-
     for path in folder.glob(f"{WORKING}*"):
         with suppress(BlockingIOError, FileNotFoundError), path.open() as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

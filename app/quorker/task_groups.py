@@ -6,7 +6,7 @@ App that includes the group, so that the task is registered there like any other
 defaults of that App. The stand-in passes all calls of its tasks on to the including App.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, MutableMapping
 from typing import ParamSpec, TypeVar, Unpack, overload
 
 from quorker.application import App
@@ -185,6 +185,9 @@ class _StandIn(App):
     def read_result(self, task: str, value: UserValue) -> UserValue:
         app = self.including_app()
         return super().read_result(task, value) if app is None else app.read_result(task, value)
+
+    def early_hashes(self) -> MutableMapping[str, object]:
+        return self.apps[-1].early_hashes() if self.apps else super().early_hashes()
 
     def default_loop(self) -> Loop:
         app = self.including_app()

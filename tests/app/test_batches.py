@@ -21,6 +21,7 @@ from quorker import (
     Filter,
     JobHandle,
     JobNotFound,
+    TaskGroup,
     current_job,
 )
 from quorker.client.gateway import QueryRequest
@@ -507,3 +508,12 @@ def test_handle_keeps_its_hash_when_its_batch_gives_it_an_id(app, quorker):
     assert [number_of[job] for job in batch.jobs[:50]] == [*range(50)]
     assert [number_of[app.job(job.id)] for job in batch.jobs[:50]] == [*range(50)]
     assert {unhashed, app.job(unhashed.id)} == {unhashed}
+
+
+def test_handle_of_a_task_group_has_the_hash_of_the_apps_handle(app, quorker):
+    group = TaskGroup("crawler")
+    fetch = group.task(name="fetch", unique="all")(lambda: None)
+    app.include(group)
+    with app.batch("crawl") as batch:
+        found = {batch.add(fetch.call())}
+    assert fetch.enqueue() in found

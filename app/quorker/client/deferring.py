@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import NamedTuple, cast
 
 from quorker.body_scope import current_body
 from quorker.client.deferred_calls import DeferredCall
@@ -132,27 +132,6 @@ def _unless_gone[T](removal: Operation[T], text: str) -> Operation[T | JobNotFou
     except (JobNotFound, BatchNotFound) as error:
         logger.warning("a committed transaction could not %s: %s", text, error)
         return error
-
-
-class Uncommitted:
-    """Is the first base of the class that a handle or a result has while its job waits for the
-    commit of a database transaction. Such an object equals only itself, and refuses to give the
-    attributes that `_missing` names."""
-
-    __slots__ = ()
-    _missing: ClassVar[tuple[str, ...]]
-    _job_text: ClassVar[str]
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
-
-    def __repr__(self) -> str:
-        return f"{type(self).__bases__[1].__name__}(<waits for a commit>)"
-
-    def __getattribute__(self, name: str) -> Any:
-        if name in type(self)._missing:
-            raise not_committed(type(self)._job_text)
-        return super().__getattribute__(name)
 
 
 def not_committed(what: str) -> InvalidInput:

@@ -3,7 +3,7 @@
 Sync and async code run the same operation, so each call is written once.
 """
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, MutableMapping
 from concurrent.futures import Future
 from functools import partial
 from types import CoroutineType
@@ -48,6 +48,7 @@ class OperationHost(Protocol):
     def gateway(self) -> Gateway: ...
     def read_result(self, task: str, value: UserValue) -> UserValue: ...
     def filters_for(self, task: str) -> FilterChain: ...
+    def early_hashes(self) -> MutableMapping[str, object]: ...
 
 
 def run_async[T](host: OperationHost, operation: Operation[T]) -> CoroutineOf[T]:
@@ -185,6 +186,9 @@ class ConnectionHost:
 
     def filters_for(self, task: str) -> FilterChain:
         return NO_FILTERS
+
+    def early_hashes(self) -> MutableMapping[str, object]:
+        return {}
 
     async def request(self, request: Request) -> Decoded:
         return await perform(self.connection, request)

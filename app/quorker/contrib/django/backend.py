@@ -26,8 +26,8 @@ from quorker.connection_context import ConnectionContext
 from quorker.contrib.django.aliases import AnyResult, AnyTask
 from quorker.contrib.django.registering import register
 from quorker.contrib.django.results import (
-    UncommittedResult,
     change,
+    deferred_result,
     new_result,
     read_details,
     result_of,
@@ -195,6 +195,7 @@ class QuorkerBackend(BaseTaskBackend):
         registered = self.app_task(task)
         if not (registered.options.enqueue_on_commit and (databases := transactions_to_await())):
             return self._enqueued(result, registered.enqueue(*args, **kwargs))
+        result = deferred_result(result)
         defer(databases, self._deferred(result, registered, args, kwargs), f"{task.name}.aenqueue(...)")
         return result
 
@@ -205,14 +206,14 @@ class QuorkerBackend(BaseTaskBackend):
         registered = self.app_task(task)
         if not (registered.options.enqueue_on_commit and (databases := await atransactions_to_await())):
             return self._enqueued(result, await registered.aenqueue(*args, **kwargs))
+        result = deferred_result(result)
         await adefer(databases, self._deferred(result, registered, args, kwargs))
         return result
 
     def _deferred(self, result: AnyResult, task: RegisteredTask, args: Any, kwargs: Any) -> DeferredCall:
-        """Return the enqueue for a commit to make. Until then, the result refuses to be used."""
+        """Return the enqueue for a commit to make."""
         call = task.deferred(task.new_job(*args, **kwargs))
         call.done = lambda job: self._enqueued(result, job)
-        change(result, __class__=UncommittedResult)
         return call
 
     def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
@@ -227,7 +228,7 @@ class QuorkerBackend(BaseTaskBackend):
             raise
 
     def _enqueued(self, result: TaskResult[P, R], job: AnyHandle) -> TaskResult[P, R]:
-        change(result, __class__=TaskResult, id=job.id)
+        change(result, id=job.id)
         task_enqueued.send(type(self), task_result=result)
         return result
 

@@ -3,13 +3,14 @@ with the signals that Django expects."""
 
 import builtins
 import copy
+import dataclasses
 import inspect
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import update_wrapper
 from importlib import import_module
 from types import FunctionType
-from typing import Final, cast
+from typing import Final, NoReturn, cast
 
 import django
 from django.apps import apps
@@ -22,17 +23,18 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 from django.utils.timezone import make_naive
 
-from quorker.client.deferring import Uncommitted
+from quorker.client.deferring import not_committed
 from quorker.client.large_values import load
 from quorker.client.operations import Operation, read_anywhere
 from quorker.context import JobContext, current_job
 from quorker.contrib.django.aliases import AnyResult, AnyTask
+from quorker.runtime.hints import no_attribute
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import describe
 from quorker.values.job_arguments import require_parameters
 from quorker.values.json_data import TAKES_JSON
 from quorker.values.payload import decode_call, decode_result, stored_result
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
@@ -101,12 +103,44 @@ def new_result[**P, R](task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs
     )
 
 
-class UncommittedResult(Uncommitted, TaskResult):  # type: ignore[type-arg]  # It is not generic in all versions.
-    """A result has this class while its job waits for the commit of a database transaction."""
+class DeferredResult(TaskResult):  # type: ignore[type-arg]  # Only the stubs make it generic.
+    """The result of a job that the commit of a database transaction enqueues. Until then its `id`
+    is not set, and it equals only itself. Afterwards it behaves like any other `TaskResult`."""
 
     __slots__ = ()
-    _missing = ("id", "return_value")
-    _job_text = "the job of this result"
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name == "id":
+            raise not_committed("the job of this result")
+        raise no_attribute(self, name, "")
+
+    @property
+    def return_value(self) -> object:
+        _ = self.id  # This raises before the commit.
+        return cast("object", super().return_value)
+
+    def __eq__(self, other: object) -> bool:
+        with suppress(InvalidInput):
+            return _copy_as(TaskResult, self) == other
+        return self is other
+
+    def __repr__(self) -> str:
+        with suppress(InvalidInput):
+            return repr(_copy_as(TaskResult, self))
+        return "TaskResult(<waits for a commit>)"
+
+
+def deferred_result(result: AnyResult) -> AnyResult:
+    """Return a copy of a result that refuses to be used until its `id` is set."""
+    deferred = _copy_as(DeferredResult, result)
+    object.__delattr__(deferred, "id")
+    return deferred
+
+
+def _copy_as(kind: type[AnyResult], result: AnyResult) -> AnyResult:
+    made = object.__new__(kind)
+    change(made, **{each.name: getattr(result, each.name) for each in dataclasses.fields(result)})
+    return made
 
 
 def _has_receivers_of_the_app() -> bool:

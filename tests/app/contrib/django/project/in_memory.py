@@ -595,6 +595,21 @@ def test_nothing_of_a_job_can_be_used_before_the_commit(quorker):
     assert (job.result(), batch.results(), callback.result()) == (1, [3], "last")
 
 
+def test_deferred_handle_and_result_keep_their_class_and_become_ordinary(quorker):
+    with transaction.atomic():
+        job, result, other = app_echo.enqueue(1), echo.enqueue(2), echo.enqueue(2)
+        classes = type(job), type(result)
+        assert (result == result, result == other) == (True, False)  # noqa: PLR0124
+        assert repr(result) == "TaskResult(<waits for a commit>)"
+    assert (type(job), type(result)) == classes
+    assert (job, repr(job)) == (app.job(job.id), f"JobHandle(id={job.id!r})")
+    quorker.drain()
+    result.refresh()
+    read = echo.get_result(result.id)
+    assert (result == read, read == result, result == other) == (True, True, False)
+    assert (repr(result), result.return_value) == (repr(read), 2)
+
+
 def test_large_batch_is_deferred_as_a_whole(quorker):
     def enqueue_batch():
         with app.batch("large") as batch:

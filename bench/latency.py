@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from contextvars import Context
 from functools import partial
 from random import Random
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
 import trio
@@ -37,7 +37,6 @@ from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.pacing import SLOW_DISK_WRITES
 from quorker_transport.member.start import open_node
 
-T = TypeVar("T")
 MEMBERS: Final = {node: address_of(node) for node in (1, 2, 3)}
 ENQUEUE: Final = EnqueueJobs((NewJob("task", b"x" * 200),))
 ELECTION_SECONDS: Final = 3
@@ -75,7 +74,7 @@ class TimedProcess(Process):
         if at == self.blocked_until:
             self.resume()
 
-    async def in_thread(self, call: Callable[[], T]) -> T:
+    async def in_thread[T](self, call: Callable[[], T]) -> T:
         return await super().in_thread(lambda: self._call_in_thread(call)())
 
 

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from datetime import datetime
 from types import FrameType
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, overload
 lazy from concurrent.futures import Future
 lazy from uuid import UUID
 
@@ -14,8 +14,6 @@ from quorker.errors import NotInJob
 from quorker.values.aliases import Annotation, Args, CoroutineOf, Kwargs
 from quorker.values.checks import Duration
 from quorker_core.packing import Decoded, UserValue
-
-T = TypeVar("T")
 
 
 class DefaultTimeout(float):
@@ -49,7 +47,7 @@ class RunningBody(Protocol):
     @property
     def step_coroutines(self) -> dict[UserValue, str]: ...
     def misuse(self, problem: str) -> NoReturn: ...
-    def on_thread(self, ended: Future[T], *, is_daemon: bool) -> None: ...
+    def on_thread[T](self, ended: Future[T], *, is_daemon: bool) -> None: ...
     def on_unrecorded_call(self, *, is_repeated: bool) -> None: ...
     def on_late_call(self) -> None: ...
     def on_encoded(self, packed: bytes, passed: object) -> None: ...
@@ -291,7 +289,7 @@ class DurableCalls:
         await _body("asleep").sleep(duration, until)
 
     @overload
-    def receive(
+    def receive[T](
         self, name: str, kind: type[T], *, timeout: Duration | None = None, until: datetime | None = None
     ) -> T: ...
     @overload
@@ -325,7 +323,7 @@ class DurableCalls:
         return run_now(_sync_body("receive").receive(name, kind, timeout, until))
 
     @overload
-    async def areceive(
+    async def areceive[T](
         self, name: str, kind: type[T], *, timeout: Duration | None = None, until: datetime | None = None
     ) -> T: ...
     @overload
@@ -348,7 +346,7 @@ class DurableCalls:
         """Like `receive`, for async code."""
         return await _body("areceive").receive(name, kind, timeout, until)
 
-    def wait_any(self, *choices: T, timeout: Duration | None = None, until: datetime | None = None) -> T:
+    def wait_any[T](self, *choices: T, timeout: Duration | None = None, until: datetime | None = None) -> T:
         """Wait until one of the given jobs has finished or one of the given signals has arrived,
         and return that job handle or signal name. A signal stays unread until `receive` takes it.
 
@@ -361,14 +359,14 @@ class DurableCalls:
         ready: T = run_now(_sync_body("wait_any").wait_any(choices, timeout, until))
         return ready
 
-    async def await_any(
+    async def await_any[T](
         self, *choices: T, timeout: Duration | None = None, until: datetime | None = None
     ) -> T:
         """Like `wait_any`, for async code."""
         ready: T = await _body("await_any").wait_any(choices, timeout, until)
         return ready
 
-    def gather(self, *branches: Callable[[], T]) -> list[T]:
+    def gather[T](self, *branches: Callable[[], T]) -> list[T]:
         """Run the functions as branches of the durable job, which can all wait at the same time.
         When all have ended, return their results, or raise the error of the leftmost failed
         branch.
@@ -381,7 +379,7 @@ class DurableCalls:
         """
         return run_now(_sync_body("gather").gather(branches))
 
-    async def agather(self, *branches: Awaitable[T]) -> list[T]:
+    async def agather[T](self, *branches: Awaitable[T]) -> list[T]:
         """Like `gather`, for async code. The branches are coroutines, and run concurrently."""
         return await _body("agather").gather(branches)
 

@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Final, TypeAlias, TypeVar, cast
+from typing import Final, TypeAlias, cast
 
 import trio
 
@@ -52,7 +52,6 @@ __all__ = [
     "open_member",
 ]
 
-T = TypeVar("T")
 Open: TypeAlias = Callable[..., AbstractAsyncContextManager[Connection]]
 
 # A connection has at most this many commands in flight, because this many results of the largest
@@ -129,7 +128,7 @@ class MachineConnection:
         """Return the status of the member that answers, with its leader and its address book."""
         return await self._run(self._connection.status)
 
-    async def _run(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _run[T](self, call: Callable[[], Awaitable[T]]) -> T:
         return (
             await call() if self._gateway is None else cast("T", await self._gateway.request(RunThere(call)))
         )
@@ -254,7 +253,7 @@ class SyncMachineConnection:
         """Return the status of the member that answers."""
         return self._run(self._connection.status)
 
-    def _run(self, call: Callable[[], Awaitable[T]]) -> T:
+    def _run[T](self, call: Callable[[], Awaitable[T]]) -> T:
         refuse_blocking("async with connect(...) as machine: await machine.submit(...)")
         return cast("T", self._gateway.request_blocking(RunThere(call)))
 

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial, update_wrapper
-from typing import Any, Final, ParamSpec, TypeAlias, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, TypeAlias, TypedDict, Unpack, overload
 
 from quorker.body_scope import RunningBody, calling_body, line_of, run_now
 from quorker.options import known_options, read_options
@@ -16,9 +16,6 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
 
-P = ParamSpec("P")
-R = TypeVar("R")
-Replacement = TypeVar("Replacement", bound=UserFunction)
 _NAMED: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 _NAME: Final = bounds.text("name", 1, 100)
 RESULT: Final = "result"
@@ -90,7 +87,7 @@ class Step[**P, R]:
         return RESULT not in signature.bind_partial(*args, **kwargs).arguments
 
     @contextmanager
-    def replaced_by(self, replacement: Replacement) -> Generator[Replacement]:
+    def replaced_by[Replacement: UserFunction](self, replacement: Replacement) -> Generator[Replacement]:
         """Call another function instead of this step's own in a `with` block of a test. The step
         keeps its name, types, retries and records, so a replay does not call the replacement."""
         if not callable(replacement):
@@ -155,9 +152,9 @@ class DeclaresSteps:
     """Provides the decorator `step` of apps and task groups."""
 
     @overload
-    def step(self, function: Callable[P, R], /) -> Step[P, R]: ...
+    def step[**P, R](self, function: Callable[P, R], /) -> Step[P, R]: ...
     @overload
-    def step(self, /, **options: Unpack[StepOptions]) -> Callable[[Callable[P, R]], Step[P, R]]: ...
+    def step[**P, R](self, /, **options: Unpack[StepOptions]) -> Callable[[Callable[P, R]], Step[P, R]]: ...
     def step(self, function: UserFunction | None = None, /, **options: Unpack[StepOptions]) -> object:
         """Make a function a step of durable tasks: `@app.step`, or with options
         `@app.step(undo=refund, timeout=30)`. Raises `InvalidInput` for a wrong option."""

@@ -7,7 +7,7 @@ defaults of that App. The stand-in passes all calls of its tasks on to the inclu
 """
 
 from collections.abc import Callable, MutableMapping
-from typing import ParamSpec, TypeVar, Unpack, overload
+from typing import Unpack, overload
 
 from quorker.application import App
 from quorker.client.gateway import Gateway
@@ -24,9 +24,6 @@ from quorker.values.checks import checked_option
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class TaskGroup(DeclaresSteps):
@@ -60,11 +57,11 @@ class TaskGroup(DeclaresSteps):
         return self._stand_in.including_app() or self._stand_in
 
     @overload
-    def task(  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
+    def task[**P, R](  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
         self, function: Callable[P, CoroutineOf[R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
-    def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
     def task(self, function: UserFunction | None = None, /, **options: Unpack[TaskOptions]) -> object:

@@ -22,7 +22,7 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias
 
 import trio
 
@@ -31,11 +31,10 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, ConfigurationError
 from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_transport.systems import refuse_windows
 
-V_co = TypeVar("V_co", bound=RunVerdict, covariant=True)
 Say: TypeAlias = Callable[[str], None]
 
 
-class Plan(Protocol[V_co]):
+class Plan[V: RunVerdict](Protocol):
     """Describes one test of real processes."""
 
     @property
@@ -50,7 +49,7 @@ class Plan(Protocol[V_co]):
     async def inject_faults(self) -> None:
         """Return after the last fault. Members may still be down, paused or cut off."""
 
-    async def judge(self) -> V_co:
+    async def judge(self) -> V:
         """Compare the cluster with what the clients were told."""
         ...
 

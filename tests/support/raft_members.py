@@ -9,7 +9,7 @@ and play all the others.
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.core import Raft
@@ -35,8 +35,6 @@ ROUNDS_MAX: Final = 1000
 TIMEOUT: Final = 10
 VOTERS: Final = (1, 2, 3)
 BASE: Final = SnapshotMeta(1, 1, ConfState(VOTERS))
-
-Kind = TypeVar("Kind")
 
 
 class Member:
@@ -103,7 +101,7 @@ class Member:
         """The applied data, without empty entries and configuration changes."""
         return [entry.data for entry in self.applied if entry.data and entry.kind is EntryKind.NORMAL]
 
-    def all(self, kind: type[Kind]) -> list[Kind]:
+    def all[Kind](self, kind: type[Kind]) -> list[Kind]:
         return of_kind(self.log, kind)
 
 

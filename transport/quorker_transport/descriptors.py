@@ -4,7 +4,7 @@ import errno
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -17,7 +17,6 @@ SPARES: Final = 8
 PAUSE_SECONDS: Final = 0.1
 NO_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 _EXHAUSTED: Final = NO_DESCRIPTORS | {errno.ENOBUFS, errno.ENOMEM, errno.EAGAIN}
-T = TypeVar("T")
 
 
 def is_exhausted(error: OSError) -> bool:
@@ -35,7 +34,7 @@ class SpareDescriptors:
         self._spares: list[int] = []
         self.refill()
 
-    def call(self, opens: Callable[[], T]) -> T:
+    def call[T](self, opens: Callable[[], T]) -> T:
         """Call a function that opens a file, and free spare descriptors if it needs them. Call
         `refill` once the file is closed."""
         while True:
@@ -58,10 +57,7 @@ class SpareDescriptors:
                 os.close(self._spares.pop())
 
 
-StreamT = TypeVar("StreamT", bound=trio.abc.AsyncResource)
-
-
-class PatientListener(trio.abc.Listener[StreamT]):
+class PatientListener[StreamT: trio.abc.AsyncResource](trio.abc.Listener[StreamT]):
     """Wraps a listener, and retries `accept` after an error, such as exhausted file descriptors or
     memory. New clients wait meanwhile."""
 

@@ -9,7 +9,7 @@ queues of all watchers together.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Final, Protocol, TypeAlias, runtime_checkable
 
 import trio
 
@@ -18,7 +18,6 @@ from quorker_core.jobs.commands.bounds import QUEUES_PER_COMMAND_MAX
 from quorker_transport.connection import Connection, QueryResult
 from quorker_transport.line import Line
 
-T = TypeVar("T")
 Queues: TypeAlias = tuple[str, ...]
 POLL_S: Final = 0.05  # the polling interval for a connection that has no `wait_applied`
 WOKEN_POLL_S: Final = 1.0
@@ -43,7 +42,7 @@ class FetchWaits:
         self._sleeping: dict[Queues, trio.lowlevel.ParkingLot] = {}
         self._polling = Line[Queues](POLL_S)
 
-    async def next_job(
+    async def next_job[T](
         self, connection: Connection, queues: Queues, fetch: Callable[[], Awaitable[T | None]]
     ) -> T:
         """Call `fetch` whenever the queues have a job, until it returns one."""
@@ -60,7 +59,7 @@ class FetchWaits:
         finally:
             self._wake_two(queues)
 
-    async def _watch(
+    async def _watch[T](
         self, connection: Connection, queues: Queues, fetch: Callable[[], Awaitable[T | None]]
     ) -> T:
         self._watched.add(queues)

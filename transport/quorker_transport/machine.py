@@ -13,15 +13,13 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from random import Random, SystemRandom
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 lazy from pathlib import Path
 
 lazy import trio
 
 from quorker_core.disk.filesystem import FileSystem, OpenFile
 from quorker_core.wire.instance import INSTANCE_BYTES
-
-T = TypeVar("T")
 
 
 class LockedDirectory(FileSystem, Protocol):
@@ -83,9 +81,9 @@ class Devices(Protocol):
 
     def replace_file(self, path: Path, data: bytes) -> None: ...
 
-    async def in_thread(self, call: Callable[[], T]) -> T: ...
+    async def in_thread[T](self, call: Callable[[], T]) -> T: ...
 
-    def begin_disk_call(self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
+    def begin_disk_call[T](self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
         """Make the call now or later. `deliver` then gets a function that returns its result."""
         ...
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 import trio
 from starlette.requests import Request, empty_receive
@@ -26,8 +26,6 @@ from quorker.errors import (
 )
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_transport.connection import Connection, Status
-
-T = TypeVar("T")
 
 ERRORS: Final[tuple[tuple[type[Exception], int, str], ...]] = (
     (InvalidInput, 400, "invalid"),
@@ -77,11 +75,11 @@ class SiteRequest(Request):
         """Return the value of a query parameter."""
         return self.query_params.get(name, default)
 
-    async def run(self, operation: Operation[T]) -> T:
+    async def run[T](self, operation: Operation[T]) -> T:
         """Run an operation of `quorker.admin`."""
         return await self.sources.run(operation, self.connection)
 
-    async def run_in_thread(self, operation: Operation[T]) -> T:
+    async def run_in_thread[T](self, operation: Operation[T]) -> T:
         """Like `run`, for an operation that would block the event loop."""
         return await self.sources.run_in_thread(operation, self.connection)
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, NamedTuple, NoReturn, TypeVar
+from typing import Final, NamedTuple, NoReturn
 lazy import asyncio
 
 from quorker.batches import no_such_batch
@@ -48,7 +48,6 @@ from quorker_core.signatures import signature_of
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
 
-T = TypeVar("T")
 AHEAD_JOBS: Final = 100
 AHEAD_MS: Final = 10_000
 """A durable job is replayed each time that a job for which it waits finishes. To save replays, a
@@ -142,7 +141,7 @@ class Body:
         self.branch.require_running()
         self.branch.misuse(problem)
 
-    def on_thread(self, ended: Future[T], *, is_daemon: bool) -> None:
+    def on_thread[T](self, ended: Future[T], *, is_daemon: bool) -> None:
         if not self._run.is_over:
             self._run.threads.append(ThreadWork(ended, self.branch.line(), is_daemon))
 

@@ -12,14 +12,13 @@ values that its worker had already given to the body.
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import takewhile
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker.durable.notes import pairs_in
 from quorker.values.differences import difference
 from quorker.values.earlier_releases import RELEASES, Release, reading_as
 from quorker_core.jobs.steps.commands import StepRecord
 
-T = TypeVar("T")
 ARGUMENTS: Final = ""
 """The place of the job's arguments, which have no record."""
 NOTE_NAME: Final = "release"
@@ -48,7 +47,7 @@ class Readings:
             each.place for each in before if each.kind == "step" or 0 < each.ended_wt <= until_wt
         }
 
-    def value(self, place: str, convert: Callable[[], T]) -> T:
+    def value[T](self, place: str, convert: Callable[[], T]) -> T:
         """Return the value of the record `place`, which `convert` makes of its data."""
         self._conversions.append((place, convert))
         if place not in self._seen:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cache
 from types import FrameType, MethodType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from quorker.body_scope import (
     RunningBody,
@@ -33,7 +33,6 @@ from quorker.client.job_threads import note_threads_of_jobs, shares_objects
 from quorker.durable.frames import is_called_by_user, runs_users_code
 from quorker_transport.assumptions import assumption
 
-T = TypeVar("T")
 THREAD_SECONDS: Final = 10.0
 DAEMON_SECONDS: Final = 1.0
 """A body that has ended waits `THREAD_SECONDS` for its threads, but only `DAEMON_SECONDS` for
@@ -80,7 +79,7 @@ def follow_threads() -> None:
         start(thread)
         return origin.body.on_thread(ended, is_daemon=thread.daemon)
 
-    def submit_work(
+    def submit_work[T](
         pool: ThreadPoolExecutor, call: Callable[..., T], /, *args: object, **kwargs: object
     ) -> Future[T]:
         if (origin := _origin()) is None and current_step.get() is None:

@@ -20,7 +20,7 @@ from functools import partial, reduce, wraps
 from inspect import getattr_static
 from itertools import takewhile
 from types import FrameType
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias
 from weakref import WeakSet
 
 from quorker.isolation.drivers import CALLS
@@ -28,7 +28,6 @@ from quorker.isolation.effects import EVENTS, LOOKING_UP, Effect, effects_of, re
 from quorker.isolation.error_rule import ExpectedError, is_caught_typo, is_expected
 from quorker.isolation.replacements import Replacements, patch_modules, replace
 
-T = TypeVar("T")
 LOGGERS: Final = ("logging", "loguru")
 IMPORTER: Final = "importlib._bootstrap"
 Listener: TypeAlias = Callable[[str, tuple[Any, ...]], None]
@@ -93,7 +92,7 @@ class Guard:
         self._expected = expected
         self._is_own = is_own
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Make the call under guard, and raise the refusal instead of its outcome."""
         __tracebackhide__ = True
         listen(_on_event)

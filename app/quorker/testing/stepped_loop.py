@@ -18,7 +18,7 @@ from concurrent.futures import Executor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -27,8 +27,6 @@ from quorker.client.job_threads import shares_objects
 from quorker.testing.loop_state import NO_LOOP, as_trio_task, seeming
 from quorker.worker.loops import AsyncioLoop, Start
 from quorker_transport.assumptions import assumption
-
-T = TypeVar("T")
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
 """Holds the `SteppedLoop` that runs the current asyncio job. It is also set in the threads to which
@@ -94,7 +92,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now()
 
-    def run_in_executor(
+    def run_in_executor[T](
         self, executor: Executor | None, func: Callable[..., T], *args: object
     ) -> asyncio.Future[T]:
         def call() -> T:
@@ -124,7 +122,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
             with trio.move_on_after(self._idle_seconds):
                 await self._polling.wait_until_ready()
 
-    async def wait_in_trio(self, wait: Callable[[], Awaitable[T]]) -> T:
+    async def wait_in_trio[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Await trio code from a task of this loop."""
         future: asyncio.Future[T] = self.create_future()
         scope = trio.CancelScope()

@@ -5,7 +5,7 @@ unsynced writes.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, NoReturn, Protocol, TypeVar
+from typing import Final, NamedTuple, NoReturn, Protocol
 
 from quorker_core.errors import StorageError, StorageFailed
 
@@ -124,9 +124,6 @@ class FileSystem(Protocol):
         ...
 
 
-T = TypeVar("T")
-
-
 class GuardedFileSystem:
     """Wraps a `FileSystem`, and raises StorageFailed for its first OSError and for every later
     call.
@@ -213,7 +210,7 @@ class GuardedFileSystem:
         except OSError as error:
             self.fail("asking for free space", error)
 
-    def _call(self, call: Callable[[], T], what: str, path: str) -> T:
+    def _call[T](self, call: Callable[[], T], what: str, path: str) -> T:
         self.require_working()
         try:
             return call()

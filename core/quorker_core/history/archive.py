@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorker_core.history.database import (
     Database,
@@ -20,8 +20,6 @@ from quorker_core.history.ranges import Ranges, contains, outside, union, within
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.records.finished import Record
 from quorker_core.packing import Decoded
-
-T = TypeVar("T")
 
 UNWRITTEN_BYTES_MAX: Final = 48 << 20
 WRITE_BYTES: Final = 4 << 20  # bytes of queued records that one transaction writes
@@ -122,7 +120,7 @@ class Archive:
         queued = () if self._is_stuck else _numbers_in(records for records, _ in self._unwritten.copy())
         return tuple(islice(outside(outside([(forgotten + 1, last + 1)], queued), self.covered), limit))
 
-    def perform(self, work: Callable[[Archive], T], as_of: int = INT64_MAX, deleted: int = 0) -> T:
+    def perform[T](self, work: Callable[[Archive], T], as_of: int = INT64_MAX, deleted: int = 0) -> T:
         """Write the queued records up to number `as_of`, and then call `work`. Later records stay
         queued, because one of them may remove the record of a job that returned to memory after the
         caller looked there, and `work` must still find that job. The records up to number `deleted`

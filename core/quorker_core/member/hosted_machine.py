@@ -13,7 +13,7 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.outcome import OK, Reply, done, rejected
@@ -33,8 +33,6 @@ from quorker_core.member.state_machine import (
     versions_of,
 )
 from quorker_core.packing import Decoded
-
-T = TypeVar("T")
 
 MACHINE_ROW: Final = 250
 VERSION_ROW: Final = 251
@@ -247,7 +245,7 @@ class HostedMachine(SavedMachine):
         cause = type(error.__cause__).__name__
         return rejected(FAILED, f"{self.name}.{method} failed with {cause}: see the log of any member")
 
-    def _guarded(self, method: str, call: Callable[[], T]) -> T:
+    def _guarded[T](self, method: str, call: Callable[[], T]) -> T:
         """Turn what the user's code raises into a `MachineError`. Ctrl-C still ends the process."""
         if self._damage:  # Nothing may be answered or saved while the member stops.
             raise ConfigurationError(self._damage)

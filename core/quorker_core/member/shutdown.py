@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable
 from typing import Final, Protocol
 
-from quorker_core.member.member import ClientT, Member
+from quorker_core.member.member import Member
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import ClientSession, SessionState
 
@@ -28,7 +28,7 @@ class Shutdown:
     nothing can be committed, so the process may end at once.
     """
 
-    def __init__(self, member: Member[ClientT], owners: Iterable[SessionOwner], now_ms: int) -> None:
+    def __init__[ClientT](self, member: Member[ClientT], owners: Iterable[SessionOwner], now_ms: int) -> None:
         self._member = member
         self._owners = list(owners)
         self._closing: list[int] = []

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl
 
 import trio
@@ -47,7 +47,6 @@ from quorker_transport.loggers import get_logger
 from quorker_transport.network.endpoint import parse_addresses
 
 log = get_logger("quorker.broker")
-T = TypeVar("T")
 
 CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
 LEASE_SECONDS: Final = 60.0
@@ -168,7 +167,7 @@ class ClusterClient:
         """Block until a member is connected. Raises the same errors as `open_client`."""
         self.call(lambda: self.connection.wait_connected("this process", NO_LISTENER_SECONDS))
 
-    def call(self, function: Callable[[], Awaitable[T]]) -> T:
+    def call[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the thread of the connection, and return its result. The
         function must be safe to repeat."""
         result: T = repeat_in_outage(partial(self._request, RunThere(function)))
@@ -269,7 +268,7 @@ class ClusterClient:
         the prefixes."""
         self.call(lambda: self.connection.listen(callback, prefixes))
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         return run_operation_sync(operation, self.gateway)
 
     def close(self) -> None:

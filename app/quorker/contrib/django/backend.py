@@ -7,7 +7,7 @@ belongs to the whole process, so it is kept in this module and not in the backen
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 from django.core.checks import CheckMessage, Error
 from django.tasks import task_backends
@@ -43,9 +43,6 @@ from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
 lazy from quorker.testing.django_tests import gateway_of_test
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 OPTIONS: Final = ("app", "open", "retry", "timeout", "enqueue_on_commit")
 
@@ -182,7 +179,7 @@ class QuorkerBackend(BaseTaskBackend):
         result = self._prepare(task, args, kwargs)
         return self._deferred(result, self.app_task(task), args, kwargs)
 
-    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
 
         Args:
@@ -199,7 +196,7 @@ class QuorkerBackend(BaseTaskBackend):
         defer(databases, self._deferred(result, registered, args, kwargs), f"{task.name}.aenqueue(...)")
         return result
 
-    async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    async def aenqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job from async code, like `enqueue`."""
         result = self._prepare(task, args, kwargs)
         await self._aopen_connection()
@@ -216,7 +213,7 @@ class QuorkerBackend(BaseTaskBackend):
         call.done = lambda job: self._enqueued(result, job)
         return call
 
-    def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def _prepare[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Create the result before the job is stored, because Django refuses arguments that are
         not JSON while it creates a result."""
         self.validate_task(task)
@@ -227,7 +224,7 @@ class QuorkerBackend(BaseTaskBackend):
             self.app_task(task).new_job(*args, **kwargs)
             raise
 
-    def _enqueued(self, result: TaskResult[P, R], job: AnyHandle) -> TaskResult[P, R]:
+    def _enqueued[**P, R](self, result: TaskResult[P, R], job: AnyHandle) -> TaskResult[P, R]:
         change(result, id=job.id)
         task_enqueued.send(type(self), task_result=result)
         return result

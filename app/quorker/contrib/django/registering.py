@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import wraps
-from typing import Final, TypedDict, TypeVar, Unpack
+from typing import Final, TypedDict, Unpack
 
 from django.tasks.base import Task
 from django.utils.timezone import is_naive, make_aware
@@ -29,8 +29,6 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
-
-Function = TypeVar("Function", bound=UserFunction)
 
 _OPTIONS_ATTRIBUTE: Final = "quorker_task_options"
 _OPTIONS_OF_DJANGO: Final = {"queue": "queue_name", "queue_name": "queue_name", "priority": "priority"}
@@ -59,7 +57,9 @@ class DjangoTaskOptions(TypedDict, total=False):
     filters: Sequence[Filter]
 
 
-def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], Function]:
+def task_options[Function: UserFunction](
+    **options: Unpack[DjangoTaskOptions],
+) -> Callable[[Function], Function]:
     """Give a Django task the options of `@app.task`. Put it below `@task`:
     `@task_options(retry=Retry(max=5), unique="receipt:{order_id}")`.
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 import greenback
 import trio
@@ -45,8 +45,6 @@ from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import NotApplied
 from quorker_core.packing import Decoded
 from quorker_transport.member.memory import MemoryConnection
-
-T = TypeVar("T")
 
 
 class ProcessDied(BaseException):
@@ -208,7 +206,7 @@ class Caller:
     def perform_blocking(self, request: Request) -> Decoded:
         return self.wait(partial(self.perform, request))
 
-    def wait(self, step: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Await `step` from sync code. If the worker cancels the job meanwhile, raise
         `ProcessDied`, as if the job's process had been killed."""
         if self.is_dead:
@@ -279,7 +277,7 @@ class Caller:
         if self.is_dead:
             await trio.sleep_forever()
 
-    async def _on_points(self, run: Callable[[], Awaitable[T]]) -> T:
+    async def _on_points[T](self, run: Callable[[], Awaitable[T]]) -> T:
         self.reach("at the start")
         value = await run()
         self.reach("at the end")

@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager, nullcontext
-from typing import TypeVar
 
 import greenback
 import trio
@@ -19,8 +18,6 @@ from quorker.client.gateway import sync_code
 from quorker.isolation.dates import Clock, following
 from quorker.testing.loop_state import NO_LOOP, LoopState, as_trio_task, seeming
 from quorker.values.aliases import UserFunction
-
-T = TypeVar("T")
 
 
 def wait[T](step: Callable[[], Awaitable[T]], on_trio: LoopState, task: trio.lowlevel.Task | None) -> T:
@@ -50,7 +47,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """This asyncio loop runs in simulated time, and calls executor functions directly instead of
     starting threads."""
 
-    def run_in_executor(self, executor: object, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
+    def run_in_executor[T](
+        self, executor: object, func: Callable[..., T], *args: object
+    ) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()
         try:
             value = call_without_loop(func, *args)

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
-from typing import Any, ParamSpec, TypeVar, Unpack
+from typing import Any, Unpack
 
 from quorker.client.gateway import refuse_blocking
 from quorker.isolation.error_rule import ExpectedError
@@ -19,9 +19,6 @@ from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_transport.member.memory import MemoryConnection
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class World:
@@ -47,7 +44,7 @@ class World:
         self._seen = seen
         self._requests: list[Request] = []
 
-    def outside(self, owner: object, name: str, make: Callable[[], T]) -> T:
+    def outside[T](self, owner: object, name: str, make: Callable[[], T]) -> T:
         """Replace an external service with a fake, as in `outside(shop, "bank", FakeBank)`.
 
         Faults are injected before and after each call to the fake. Returns the fake.
@@ -84,7 +81,7 @@ class World:
         """
         self._patches.enter_context(replaced([(owner, name, PerProcess(make))]))
 
-    def watch(self, target: T, name: str) -> T:
+    def watch[T](self, target: T, name: str) -> T:
         """Return a proxy that injects faults into the calls to `target`. Use it for an object that
         the app gets as an argument, and pass the proxy instead."""
         watched: Any = WatchedProxy(target, name)
@@ -95,7 +92,7 @@ class World:
         fails there."""
         self._simulation.checks.append(check)
 
-    def request(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
+    def request[**P](self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
         """Return a simulated web request, which the next `run` serves in a process of its own. The
         request is never retried.
 
@@ -104,7 +101,7 @@ class World:
         self._requests.append(Request(function, args, kwargs))
         return self._requests[-1]
 
-    def at_any_time(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
+    def at_any_time[**P](self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
         """Try a sync call, such as `job.cancel`, at each point where a fault can be injected.
 
         Each run of the scenario makes the call at one point, or not at all. The field `answered` of

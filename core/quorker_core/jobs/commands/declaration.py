@@ -12,7 +12,7 @@ A field that a later level adds comes last, has a default, and names that level:
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import ClassVar, TypeVar, dataclass_transform
+from typing import ClassVar, dataclass_transform
 
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -46,14 +46,12 @@ class Command:
     MAKES_TOKENS: ClassVar[bool]
 
 
-CommandT = TypeVar("CommandT", bound=Command)
-
 COMMANDS: dict[int, type[Command]] = {}
 """Maps wire numbers to commands. Import it from `catalogue`, which loads every declaration."""
 
 
 @dataclass_transform(frozen_default=True)
-def declare(
+def declare[CommandT: Command](
     number: int,
     *,
     level: int = bounds.FIRST_LEVEL,

@@ -5,18 +5,19 @@ command before changing anything, or applies all of it.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.declaration import Command
 from quorker_core.jobs.commands.outcome import Reply
 
 Handler: TypeAlias = Callable[..., Reply]
-HandlerT = TypeVar("HandlerT", bound=Handler)
 
 _registered: Final[dict[tuple[int, int], Handler]] = {}  # by first format level and wire number
 
 
-def handles(*commands: type[Command], from_level: int = 0) -> Callable[[HandlerT], HandlerT]:
+def handles[HandlerT: Handler](
+    *commands: type[Command], from_level: int = 0
+) -> Callable[[HandlerT], HandlerT]:
     """Register a function as the handler of commands, from the format level that introduces each
     command.
 

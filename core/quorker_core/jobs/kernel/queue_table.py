@@ -13,7 +13,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core import self_checks
 from quorker_core.jobs.commands.new_job import StartOptions
@@ -113,14 +113,11 @@ class Queue:
         raise AssertionError("the priority levels are empty")
 
 
-QueueT = TypeVar("QueueT", bound=Queue)
-
-
 def _first_entry(job: Job) -> QueueEntry:
     return QueueEntry(job.spec.queue, job.spec.priority, job.created + 1)
 
 
-class QueueTable(dict[str, QueueT], Table):
+class QueueTable[QueueT: Queue](dict[str, QueueT], Table):
     """Holds queues by name. `to_dispatch` names those in which a job may have become able to
     start. `names` keeps all names sorted, so that reading a page needs no sort."""
 

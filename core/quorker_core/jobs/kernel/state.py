@@ -1,7 +1,7 @@
 """Holds the tables of the kernel, the clocks, and the counters that make ids and tokens."""
 
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.commands.outcome import ApplyResult
@@ -23,7 +23,6 @@ INDEX_MAX: Final = 2**39 - 1
 IDENTITY_BYTES: Final = 8
 ORDINALS_MAX: Final = 2**16 - 1
 ORDINALS_FOR_COMMANDS: Final = 60_000  # the remaining ordinals of a log entry are reserved for grants
-TableT = TypeVar("TableT", bound=Table)
 _COUNTED_BYTES: Final = attrgetter("_bytes")
 
 
@@ -79,7 +78,7 @@ class Kernel(Hooks):
         for table in self.all_tables:
             table.use_weights(level.weights)
 
-    def add_table(self, table: TableT) -> TableT:
+    def add_table[TableT: Table](self, table: TableT) -> TableT:
         self.all_tables.append(table)
         return table
 

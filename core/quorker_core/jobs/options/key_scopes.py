@@ -10,13 +10,12 @@ create two jobs for one call, whichever comes first.
 
 from collections.abc import Iterator
 from itertools import islice, takewhile
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import UNIQUE_HEADER, NewJob
 from quorker_core.jobs.records.level import Level
 from quorker_core.jobs.records.ordered import OrderedRows
 
-T = TypeVar("T")
 SCOPES_MAX: Final = 64
 """An enqueue with a global key examines this many other scopes, which bounds its work. It passes
 over a scope only if that key has just expired, or its job is debounced."""
@@ -69,7 +68,7 @@ def remoteness(spec: NewJob, name: KeyName) -> tuple[object, ...]:
     )
 
 
-class KeyMap(dict[KeyName, T]):
+class KeyMap[T](dict[KeyName, T]):
     """Maps the names of unique keys to values, and finds the keys that a job's key meets. Change it
     only with `put` and `drop`."""
 

@@ -7,7 +7,7 @@ same state always gives the same rows.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from math import isnan
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
@@ -192,7 +192,6 @@ def _weight(row: ServerRow) -> int:
 
 
 SEGMENT_CHARS: Final = 32 * 1024
-ItemT = TypeVar("ItemT")
 
 Row: TypeAlias = tuple[int, str, int | None, Decoded]
 """A snapshot row is (kind, key, expiry, content). The expiry is in ms of log time, or None. The
@@ -224,7 +223,7 @@ class CollectionsView(NamedTuple):
         for key in sorted(self.servers):
             yield KIND_SERVER, key, None, self.servers[key][1:]
 
-    def _segments(
+    def _segments[ItemT](
         self, kind: int, key: str, items: Iterable[ItemT], chars: Callable[[ItemT], int]
     ) -> Iterator[Row]:
         expires = self.expiries.get((kind, key))

@@ -13,7 +13,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
 from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
-from quorker_core.jobs.tenants.turns import OfferT, PartyShare, Place, Turns
+from quorker_core.jobs.tenants.turns import Offer, PartyShare, Place, Turns
 
 TENANT_BYTES: Final = 1000
 LANE_BYTES: Final = 700
@@ -127,13 +127,17 @@ class TenantCounts:
             else PartyShare(running, tenant.rule.weight or 1, tenant.is_blocked)
         )
 
-    def add_offer(self, turns: Turns[OfferT], name: str, offer: OfferT) -> None:
+    def add_offer[OfferT: Offer | tuple[int, int]](
+        self, turns: Turns[OfferT], name: str, offer: OfferT
+    ) -> None:
         if name and (name, "") not in turns.lanes:
             self.of(name).places.add(turns.place)
             self.bytes += LANE_BYTES
         turns.add((name, ""), offer, self.share(name, turns.place))
 
-    def remove_offer(self, turns: Turns[OfferT], name: str, offer: OfferT) -> None:
+    def remove_offer[OfferT: Offer | tuple[int, int]](
+        self, turns: Turns[OfferT], name: str, offer: OfferT
+    ) -> None:
         turns.remove((name, ""), offer)
         if name and (name, "") not in turns.lanes:
             self.by_name[name].places.remove(turns.place)

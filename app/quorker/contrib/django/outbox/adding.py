@@ -3,7 +3,7 @@
 from collections.abc import Generator
 from contextlib import contextmanager
 from threading import current_thread, main_thread
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -24,8 +24,6 @@ from quorker_core.errors import ConfigurationError, InvalidInput
 if TYPE_CHECKING:
     from quorker.contrib.django.outbox.table import Table
 
-P = ParamSpec("P")
-R = TypeVar("R")
 _DJANGO_APP = "quorker.contrib.django.outbox"
 
 
@@ -69,10 +67,12 @@ class Outbox(BaseOutbox):
         self._own_app = app
 
     @overload
-    def add(self, task: Task[P, R] | AppTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    def add[**P, R](self, task: Task[P, R] | AppTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
     @overload
-    def add(self, task: Call[R], /) -> None: ...
-    def add(self, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def add[R](self, task: Call[R], /) -> None: ...
+    def add[**P, R](
+        self, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> None:
         """Insert a row that becomes a job if the open transaction commits. `task` is a Django task
         or a task of the App. It can also be a call or a chain, without further arguments. This
         needs no cluster. It returns no result, and does not send Django's signal `task_enqueued`.

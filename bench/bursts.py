@@ -6,7 +6,7 @@ that take jobs and never finish them. Exit code 1 means that a burst caused an e
 
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -62,8 +62,8 @@ async def resumed_queue(cluster: Cluster, client: Client) -> None:
 async def many_queues(cluster: Cluster, client: Client) -> None:
     """One command enqueues a job in each of 1,000 queues of 100 idle workers"""
     queues = [f"queue{number}" for number in range(1000)]
-    for start in range(0, len(queues), 10):
-        await cluster.add_worker(queues[start : start + 10], 20)
+    for part in batched(queues, 10, strict=False):
+        await cluster.add_worker(part, 20)
     await client.submit(EnqueueJobs(tuple(JOB._replace(queue=name) for name in queues)))
 
 

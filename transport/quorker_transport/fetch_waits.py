@@ -9,6 +9,7 @@ queues of all watchers together.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import batched
 from typing import Final, Protocol, TypeAlias, runtime_checkable
 
 import trio
@@ -90,8 +91,8 @@ class FetchWaits:
 
     async def _poll(self, connection: Connection) -> None:
         names = sorted({name for place in self._polling for name in place.subject})
-        for first in range(0, len(names), QUEUES_PER_COMMAND_MAX):
-            if (await _has_waiting(connection, names[first : first + QUEUES_PER_COMMAND_MAX])).value:
+        for part in batched(names, QUEUES_PER_COMMAND_MAX, strict=False):
+            if (await _has_waiting(connection, part)).value:
                 self._wake_watchers()
                 return
 

@@ -118,8 +118,5 @@ this_machine: Final = _CURRENT.get
 @contextmanager
 def running_on(machine: Machine) -> Generator[None]:
     """Make this block, and all tasks that it starts, use the clocks and devices of `machine`."""
-    token = _CURRENT.set(machine)
-    try:
+    with _CURRENT.set(machine):
         yield
-    finally:
-        _CURRENT.reset(token)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from inspect import Parameter, Signature
+from itertools import batched
 from string import Formatter
 from types import NoneType
 from typing import Final, Literal
@@ -151,8 +152,8 @@ def publish(tasks: Mapping[str, RegisteredTask]) -> Operation[None]:
     """Store the descriptions of these tasks. A full store or disk only causes a warning."""
     descriptions = [(name, _describe(task)) for name, task in tasks.items()]
     try:
-        for start in range(0, len(descriptions), TASKS_AT_A_TIME):
-            yield SubmitOne(SetRangeInHash(KEY, tuple(descriptions[start : start + TASKS_AT_A_TIME])))
+        for part in batched(descriptions, TASKS_AT_A_TIME, strict=False):
+            yield SubmitOne(SetRangeInHash(KEY, part))
     except (Rejected, InvalidInput, OutOfSpace) as error:
         logger.warning(
             "jobs that are enqueued by name may not get the current options of their tasks: %s", error

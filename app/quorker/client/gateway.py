@@ -238,11 +238,8 @@ _is_sync_code: ContextVar[bool] = ContextVar("quorker_plain_code", default=False
 def sync_code() -> Generator[None]:
     """Allow blocking calls during the block, although a trio loop runs in this thread. Use this
     only if nothing else needs that loop."""
-    before = _is_sync_code.set(True)
-    try:
+    with _is_sync_code.set(True):
         yield
-    finally:
-        _is_sync_code.reset(before)
 
 
 def async_library() -> str | None:

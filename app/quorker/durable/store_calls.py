@@ -64,11 +64,8 @@ class RecordingGateway:
     def cluster(self) -> str:
         if self._branch.run.gateway is None:
             return ""
-        body = current_body.set(None)
-        try:
+        with current_body.set(None):
             return self._app.gateway().cluster
-        finally:
-            current_body.reset(body)
 
     def require_own_cluster(self) -> None:
         own = self._branch.run.gateway

@@ -131,11 +131,8 @@ def _origin() -> ThreadOrigin | None:
 
 
 def _call_for[T](origin: ThreadOrigin, call: Callable[[], T]) -> T:
-    before = thread_origin.set(origin)
-    try:
+    with thread_origin.set(origin):
         return call()
-    finally:
-        thread_origin.reset(before)
 
 
 def wait_for_threads(works: list[ThreadWork]) -> list[ThreadWork]:

@@ -138,11 +138,8 @@ _pairs: Final = WeakSet[socket.socket]()
 
 def _run[T](watch: _Watch | None, call: Callable[..., T], /, *args: Any, **named: Any) -> T:
     __tracebackhide__ = True
-    token = _watch.set(watch)
-    try:
+    with _watch.set(watch):
         return call(*args, **named)
-    finally:
-        _watch.reset(token)
 
 
 def guarded_frames() -> Iterator[FrameType]:

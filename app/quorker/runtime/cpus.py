@@ -8,8 +8,7 @@ from contextlib import suppress
 
 def usable_cpus(root: str = "") -> int:
     """Return the lower of this process's CPU affinity and CPU quota, rounded up."""
-    allowed = getattr(os, "sched_getaffinity", None)  # Only Linux has it.
-    cpus = len(allowed(0)) if allowed else os.cpu_count() or 1
+    cpus = os.process_cpu_count() or 1
     return math.ceil(min(cpus, cpu_quota(None, root) or cpus))
 
 

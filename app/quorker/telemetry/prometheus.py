@@ -1,6 +1,7 @@
 """Hands a registry to `prometheus-client`, which writes the text that Prometheus reads."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Final
 
 from prometheus_client import CollectorRegistry
@@ -21,11 +22,11 @@ def exposition(registry: Registry) -> Work[str]:
     over 100,000 samples, so each metric is written in parts."""
     parts: list[str] = []
     for metric, samples in (yield from registry.collect()).items():
-        for start in range(0, len(samples), SAMPLES_AT_A_TIME):
+        for number, part in enumerate(batched(samples, SAMPLES_AT_A_TIME, strict=False)):
             collectors = CollectorRegistry(auto_describe=False)
-            collectors.register(_Collector(_family(metric, samples[start : start + SAMPLES_AT_A_TIME])))
+            collectors.register(_Collector(_family(metric, part)))
             text = generate_latest(collectors).decode()
-            parts.append(text.split("\n", 2)[2] if start else text)  # HELP and TYPE may appear only once
+            parts.append(text.split("\n", 2)[2] if number else text)  # HELP and TYPE may appear only once
             yield
     return "".join(parts)
 
@@ -38,7 +39,7 @@ class _Collector(Collector):
         yield self._family
 
 
-def _family(metric: Metric, samples: list[Sample]) -> Family:
+def _family(metric: Metric, samples: Sequence[Sample]) -> Family:
     if metric.kind == "histogram":
         histogram = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
         for _, value, labels in samples:

@@ -96,11 +96,8 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         self, executor: Executor | None, func: Callable[..., T], *args: object
     ) -> asyncio.Future[T]:
         def call() -> T:
-            before = stepped_loop.set(self)
-            try:
+            with stepped_loop.set(self):
                 return func(*args)
-            finally:
-                stepped_loop.reset(before)
 
         is_thread = executor is None or shares_objects(executor)
         return super().run_in_executor(executor, call if is_thread else partial(func, *args))
@@ -176,12 +173,9 @@ class SteppedAsyncioLoop(AsyncioLoop):
         return True
 
     async def run(self, start: Start) -> Any:
-        before = stepped_loop.set(self._stepped)
-        try:
-            with sync_code():  # The task inherits this context, so quorker detects asyncio in it.
-                return await super().run(start)
-        finally:
-            stepped_loop.reset(before)
+        # The task inherits this context, so quorker detects asyncio in it.
+        with stepped_loop.set(self._stepped), sync_code():
+            return await super().run(start)
 
 
 _WAITS_INSIDE: Final = (asyncio.sleep.__code__, SteppedLoop.wait_in_trio.__code__)

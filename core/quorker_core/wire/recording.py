@@ -25,7 +25,6 @@ from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 
-_UNIONS = (Union, get_origin(int | None))
 # A recording has this placeholder instead of a whole state machine, which is compared separately.
 ENTIRE_STORE = "state"
 
@@ -64,7 +63,7 @@ def from_primitive[T](wanted: type[T], plain: Decoded) -> T:
 
 def _value(wanted: Any, plain: Decoded) -> Any:
     origin = get_origin(wanted)
-    if origin in _UNIONS:
+    if origin is Union:
         return None if plain is None else _value(_other_than_none(wanted), plain)
     if origin is tuple:
         return tuple(_value(get_args(wanted)[0], each) for each in plain)

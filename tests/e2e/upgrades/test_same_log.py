@@ -22,7 +22,7 @@ from dataclasses import MISSING, fields, is_dataclass
 from functools import cache, partial
 from itertools import pairwise
 from pathlib import Path
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Literal, Union, get_args, get_origin, get_type_hints
 from unittest.mock import patch
 
@@ -105,7 +105,7 @@ def types(kind):
     """The types that a field may have, without its check."""
     if get_origin(kind) is Annotated:
         return types(get_args(kind)[0])
-    if get_origin(kind) in (Union, UnionType):
+    if get_origin(kind) is Union:
         return [found for each in get_args(kind) for found in types(each)]
     if kind in (*EXAMPLES, NoneType) or get_origin(kind) or is_dataclass(kind) or hasattr(kind, "_fields"):
         return [kind]

@@ -75,11 +75,8 @@ task's work, so every request waits up to `PATIENT_SECONDS` for the cluster."""
 
 @contextmanager
 def patiently() -> Generator[None]:
-    before = patience.set(True)
-    try:
+    with patience.set(True):
         yield
-    finally:
-        patience.reset(before)
 
 
 def repeat_in_outage[T](request: Callable[[], T]) -> T:

@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 
 import trio
@@ -157,8 +158,7 @@ class QueueReader:
         for session in self._sessions:
             session.change(queues[:size], prefetch, at_once=at_once)
             queues = queues[size:]
-        for start in range(0, len(queues), size):
-            own = queues[start : start + size]
+        for own in batched(queues, size, strict=False):
             self._sessions.append(
                 _Session(
                     self._settings,

@@ -52,11 +52,8 @@ class _MayExist(Exception):
 
 @contextmanager
 def _presuming_new(key: str) -> Generator[None]:
-    before = _presumed_new.set(key)
-    try:
+    with _presumed_new.set(key):
         yield
-    finally:
-        _presumed_new.reset(before)
 
 
 class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMixin):  # type: ignore[misc]

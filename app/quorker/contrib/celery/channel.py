@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 
 import kombu.exceptions
@@ -130,8 +131,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         if queues and not is_task and message["properties"].get("expiration"):
             warn_about_expiration()
         jobs = tuple([self._job_of(message, self._stored(queue)) for queue in queues])
-        for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
-            self._enqueue(jobs[start : start + JOBS_PER_COMMAND_MAX])
+        for part in batched(jobs, JOBS_PER_COMMAND_MAX, strict=False):
+            self._enqueue(part)
         if kind == "fanout" or (kind == "topic" and not is_task) or is_control:
             broadcast(
                 self.cluster,

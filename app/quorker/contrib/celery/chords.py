@@ -7,7 +7,7 @@ parts) after each part, so a chord of a thousand parts would take minutes.
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 # These checks are off because kombu and Celery have no type annotations.
 
-from itertools import count
+from itertools import batched, count
 from typing import Final
 
 import celery.canvas  # type: ignore[import-untyped]
@@ -97,9 +97,8 @@ class Chord:
             return
         self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), outcomes)
         self._set_field("over", "")
-        removals = tuple(map(RemoveHash, keys.values()))
-        for start in range(0, len(removals), ROWS_MAX):
-            self._client.submit(Transaction((), removals[start : start + ROWS_MAX]))
+        for removals in batched(map(RemoveHash, keys.values()), ROWS_MAX, strict=False):
+            self._client.submit(Transaction((), removals))
 
     def _read_field(self, name: str) -> str | None:
         value: str | None = self._client.query("hash_value", key=self._key, field=name)

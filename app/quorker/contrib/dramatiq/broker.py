@@ -146,12 +146,8 @@ class QuorkerBroker(Broker):
         message.is_skipped = signal == "skip_message"
         if message.lease.is_cancelled and kwargs.get("exception") is not None:
             message.fail()  # The middleware then stores the error as the result.
-        before = finishing.set(message)
-        try:
-            with patiently():
-                return super().emit_after(signal, *args, **kwargs)
-        finally:
-            finishing.reset(before)
+        with finishing.set(message), patiently():
+            return super().emit_after(signal, *args, **kwargs)
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30000) -> QueueConsumer:
         """Return a consumer of a queue, which waits up to `timeout` milliseconds for each

@@ -263,11 +263,8 @@ class Caller:
     @contextmanager
     def _judging_steps(self) -> Generator[None]:
         """The error of a step does not leave its task, because the step is tried again."""
-        token = step_observers.set((*step_observers.get(), lambda _: self._judging(BLUNDERS)))
-        try:
+        with step_observers.set((*step_observers.get(), lambda _: self._judging(BLUNDERS))):
             yield
-        finally:
-            step_observers.reset(token)
 
     async def _end(self) -> None:
         """Keep a killed job from reporting an outcome. Raise `LostProcess` if only its worker

@@ -41,11 +41,8 @@ def decode(wire: object, known: Mapping[int, type[Command]] = COMMANDS) -> Comma
 
 def decode_at(level: int, wire: object, known: Mapping[int, type[Command]]) -> Command:
     """Decode a command with the bounds and the fields that this format level allows."""
-    before = bounds.decoding_level.set(level)
-    try:
+    with bounds.decoding_level.set(level):
         return from_numbered("command", wire, known)
-    finally:
-        bounds.decoding_level.reset(before)
 
 
 def level_needed(command: Command, refusal: str) -> int:

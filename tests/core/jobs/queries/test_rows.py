@@ -1,7 +1,6 @@
 """Every reply has the fields and the types that its class declares."""
 
 from collections.abc import Mapping, Sequence
-from types import UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
 import msgpack
@@ -72,7 +71,7 @@ def fits(value, hint, seen):
         check(value, seen)
     if origin is Literal:
         return value in parts
-    if origin in (Union, UnionType):
+    if origin is Union:
         return any(fits(value, part, seen) for part in parts)
     if origin in (Mapping, dict):
         return isinstance(value, dict) and all(fits(each, parts[1], seen) for each in value.values())

@@ -7,3 +7,5 @@ also costs each process more than 1 MiB of memory.
 from typing import Final
 
 VERSION: Final = "0.13.0"
+NEWEST_LEVEL: Final = 10
+"""The newest format level of this version, for clients that do not load the job store."""

@@ -11,15 +11,14 @@ from math import ceil
 from typing import Annotated, Final
 
 from quorker.admin import reads
-from quorker.admin.search import is_retrying
-from quorker.admin.search_language import RETRYING, with_term
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import shortened
 from quorker_core.jobs.queries.rows import JobSummaryRow, ReplyRow
+lazy from quorker.admin.search import is_retrying
+lazy from quorker.admin.search_language import RETRYING, with_term
 
-ALL_RETRIES: Final = f"state:{RETRYING}"
 EXAMINED_MAX: Final = 2_000
 ROWS_AT_A_TIME: Final = 100
 MESSAGE_CHARS: Final = 300
@@ -85,7 +84,7 @@ def _retries_among(rows: Sequence[JobSummaryRow]) -> Operation[tuple[JobSummaryR
 
 
 def _group(task: str, error: str, message: str, jobs: int) -> RetryGroup:
-    of_task = with_term(ALL_RETRIES, "task", task)
+    of_task = with_term(f"state:{RETRYING}", "task", task)
     search = with_term(of_task, "exception", error) if error else f'{of_task} exception:""'
     return RetryGroup(
         task=task, error=error, message=shortened(message, MESSAGE_CHARS), jobs=jobs, search=search

@@ -18,7 +18,7 @@ from quorker.cli.config_file import ConfigTable
 from quorker.cli.output import Format
 from quorker.cli.program import PARTS
 from quorker.cli.values import AS_DURATION, WAIT_SECONDS_MIN, check_range, option, waiting_time
-from quorker.connection_context import client_name
+from quorker.client.naming import client_name
 from quorker.runtime.environment import tls_paths
 from quorker.values.checks import author_or_default
 from quorker_transport.client.client import Client, open_client

@@ -6,24 +6,23 @@ from dataclasses import asdict
 from typing import Final
 
 from quorker.admin import reads
-from quorker.admin.backups import last_backup
 from quorker.admin.members import entries_behind, read_findings
 from quorker.admin.reads import run
 from quorker.admin.retries import retries_text, retry_groups
 from quorker.admin.rows import QueueView
-from quorker.admin.search import untaken_tasks
 from quorker.admin.text import age_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Columns, print_fields, print_json, print_note, print_rows
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_OK, NotApplied
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.findings import MEMBER_REJOINING, MEMBER_UNREACHABLE, NO_LEADER, Finding
 from quorker_core.member.last_backup import LastBackup
-from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_core.raft.messages import NOBODY
+from quorker_core.version import NEWEST_LEVEL
 from quorker_transport.connection import Status
 from quorker_transport.network.reachability import out_of_reach
+lazy from quorker.admin.search import untaken_tasks
+lazy from quorker_core.member.restore import PLACEHOLDER_INDEX
 
 QUEUES_SHOWN: Final = 100
 COUNTS_SHOWN: Final = (
@@ -56,7 +55,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         queues = (await run(connection, reads.queues(limit=QUEUES_SHOWN))).items
         untaken = {} if client.output == "table" else await run(connection, untaken_tasks())
         retries = retries_text(await run(connection, retry_groups())) if client.output == "table" else ""
-        backup = await run(connection, last_backup())
+        backup = await run(connection, reads.last_backup())
         findings = await read_findings(connection, client)
         found = await connection.status()
     if client.output != "table":
@@ -82,7 +81,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
 def _require_restored_state(found: Status) -> None:
     """Raise `NotApplied` with an explanation if the member was restored from a backup and has not
     received the jobs yet, because it cannot answer queries until then."""
-    if found.applied_index == PLACEHOLDER_INDEX and found.node_id in found.learners:
+    if found.node_id in found.learners and found.applied_index == PLACEHOLDER_INDEX:
         raise NotApplied(
             f"member {found.node_id} was restored and waits for the jobs, which member {min(found.members)} "
             "holds: start that member and a majority of all members"
@@ -111,7 +110,7 @@ def raise_text(found: Status) -> str:
     supports = dict(found.supports).get(found.node_id, found.level)
     if found.node_id != found.leader:
         return "`quorker upgrade status` says when" if supports > found.level else ""
-    return f"waits for node {found.node_id}, the leader" if 0 < supports < NEWEST else ""
+    return f"waits for node {found.node_id}, the leader" if 0 < supports < NEWEST_LEVEL else ""
 
 
 def _spare_voters(found: Status, findings: Sequence[Finding]) -> int:

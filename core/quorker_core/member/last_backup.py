@@ -4,6 +4,9 @@ The program that takes a backup writes these fields into a hash of the store onc
 complete. A hash needs no format level, so the record also works during an upgrade.
 """
 
+# Clients import this module, and start sooner without the job store.
+__lazy_modules__ = ["quorker_core.jobs.tables"]
+
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

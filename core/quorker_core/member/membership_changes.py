@@ -5,6 +5,9 @@ that changes the configuration also writes its row, so each member has both or n
 first change there is no table: members use the addresses given at their start.
 """
 
+# Clients import this module, and start sooner without the job store.
+__lazy_modules__ = ["quorker_core.jobs.capacity", "quorker_core.jobs.store"]
+
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -41,6 +41,7 @@ from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.steps import table as steps
 from quorker_core.jobs.store import JobStore
+from quorker_core.version import NEWEST_LEVEL
 
 HERE = Path(__file__).parent
 LOG = HERE / "recorded_log.bin"
@@ -214,6 +215,10 @@ def test_each_format_level_has_the_commands_and_handlers_declared_for_it(level: 
     at_level = LEVELS[level]
     assert at_level.level == level
     assert (at_level.commands, at_level.handlers) == (commands.commands_at(level), handlers_at(level))
+
+
+def test_version_names_the_newest_level() -> None:
+    assert NEWEST_LEVEL == NEWEST
 
 
 def test_level_numbers_are_compared_only_in_the_table_of_levels() -> None:

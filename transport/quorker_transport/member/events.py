@@ -10,11 +10,11 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from quorker_core.counts import Histogram
-from quorker_core.member.member import Member
 from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_transport.clock import monotonic_ms, wall_ms
-from quorker_transport.member.pacing import Recipient
+lazy from quorker_core.member.member import Member
+lazy from quorker_transport.member.pacing import Recipient
 
 QUERY: Final = "member_history"  # Released clients ask for the events by this name.
 EVENTS_MAX: Final = 500

@@ -19,8 +19,9 @@ import trio
 
 from quorker.admin import bulk, changes
 from quorker.client.gateway import LoopGateway, LoopRequest, QueryRequest, RunThere, SubmitOne
+from quorker.client.naming import client_name
 from quorker.client.operations import Operation, run_operation_sync
-from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection, client_name
+from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection
 from quorker.errors import NotConnected
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads

@@ -13,7 +13,8 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from quorker.admin.backups import audit_download, back_up, last_backup, record, resume_restored
+from quorker.admin import reads
+from quorker.admin.backups import audit_download, back_up, record, resume_restored
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import page, redirect
@@ -32,7 +33,7 @@ async def show(request: SiteRequest) -> Response:
     member's own data, which may be stale. The member with the longest log is listed first."""
     reports = await request.sources.reports.get(None)
     members = sorted((each.status for each in reports.values()), key=lambda it: (-it.last_index, it.node_id))
-    return await page(request, "backup.html", members=members, last=await request.run(last_backup()))
+    return await page(request, "backup.html", members=members, last=await request.run(reads.last_backup()))
 
 
 MEDIA_TYPE: Final = "application/octet-stream"

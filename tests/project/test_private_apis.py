@@ -26,7 +26,7 @@ SOURCES = [
 ]
 DOCUMENTED = {"_exit", "_getframe", "_current_frames", "_asdict", "_field_defaults", "_fields", "_make", "_replace"}  # fmt: skip
 # Another file of quorker defines these.
-OWN = {"_job_text", "_made_by", "_missing", "_number", "_quorker", "_requires_determinism", "_runs_in"}
+OWN = {"_made_by", "_number", "_quorker", "_requires_determinism", "_runs_in"}
 PRIVATE = re.compile(r"_[A-Za-z]\w*")
 PATCHES = re.compile(
     r"\b(settrace|setprofile|get_referents|get_referrers|opname|setLogRecordFactory|meta_path"

@@ -1,8 +1,8 @@
 """Finds the digest under which a call is recorded, whatever has changed but the values passed.
 
-A new record gets the digest that 0.4.0 would give it, so that a worker of that release can continue
-the job. But that digest leaves out values that equal their default, and for a child job it is that
-of the converted arguments. So a call first notes what its digest depends on (`notes.py`).
+A new record gets the digest that 0.4.0 would give it, because the workers of all later releases
+compare that digest. But it leaves out values that equal their default, and for a child job it is
+that of the converted arguments. So a call first notes what its digest depends on (`notes.py`).
 
 A replay computes the same digest, and nearly always finds it in the next record. If it does not,
 it computes the digests that these values could have had: with or without each value that is a

@@ -104,6 +104,7 @@ JOB = ["task", b"args"]
 FIELD_VALUES = [
     *(True, 7, 60_000, 1.5, "text", "0000000000007", b"x" * 16, JOB, [JOB], ["text"], [7], [b"x"]),
     *([["field", "value"]], [], "", None),
+    *("skip", "any", "fail", "queue", "park", "tenant", [["id", 1, 2, [3], 4]]),
 ]
 """Each field of a command gets the first of these values that it accepts."""
 

@@ -1,7 +1,6 @@
 """Implements the waits, the branches and the other recorded calls of a body."""
 
 import inspect
-import uuid
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -9,6 +8,7 @@ from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple, NoReturn
+from uuid import UUID
 lazy import asyncio
 
 from quorker.batches import no_such_batch
@@ -186,11 +186,11 @@ class Body:
         wt = await self._once("now", lambda: pack(self._run.now_wt()))
         return datetime.fromtimestamp(wt / 1000, UTC)
 
-    async def uuid(self) -> uuid.UUID:
+    async def uuid(self) -> UUID:
         def draw() -> bytes:
-            return pack(str(uuid.UUID(int=this_machine().random.getrandbits(128), version=4)))
+            return pack(str(UUID(int=this_machine().random.getrandbits(128), version=4)))
 
-        return uuid.UUID(await self._once("uuid", draw))
+        return UUID(await self._once("uuid", draw))
 
     async def publish(self, name: str, value: object) -> None:
         # Encode the value in a replay too, so that it raises the same errors as the first run.

@@ -49,7 +49,7 @@ def test_all_handlers_and_queries_are_registered_if_python_makes_all_imports_laz
     code = """
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.queries.catalogue import QUERIES
-print([sorted(each.__name__ for each in level.handlers) for level in LEVELS.values()], sorted(QUERIES))
+print([sorted(level.handlers) for level in LEVELS.values()], sorted(QUERIES))
 """
     assert printed("-X", "lazy_imports=all", "-c", code) == printed("-c", code)
 

@@ -179,7 +179,7 @@ class QuorkerBackend(BaseTaskBackend):
         result = self._prepare(task, args, kwargs)
         return self._deferred(result, self.app_task(task), args, kwargs)
 
-    def enqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: "Task[P, R]", args: Any, kwargs: Any) -> "TaskResult[P, R]":
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
 
         Args:
@@ -196,7 +196,7 @@ class QuorkerBackend(BaseTaskBackend):
         defer(databases, self._deferred(result, registered, args, kwargs), f"{task.name}.aenqueue(...)")
         return result
 
-    async def aenqueue[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    async def aenqueue[**P, R](self, task: "Task[P, R]", args: Any, kwargs: Any) -> "TaskResult[P, R]":
         """Enqueue a job from async code, like `enqueue`."""
         result = self._prepare(task, args, kwargs)
         await self._aopen_connection()
@@ -295,7 +295,7 @@ def register_with(app: App, task: AnyTask) -> RegisteredTask:
     return backend.app_task(task)
 
 
-def as_app_task[**P, R](task: Task[P, R]) -> AppTask[P, R]:
+def as_app_task[**P, R](task: "Task[P, R]") -> AppTask[P, R]:
     """Return a Django task as a task of its App, for what Django's API does not offer:
     `as_app_task(send_receipt).using(batch=batch).enqueue(7)`. Use it for batches, chains and tags,
     or to wait for a result. The returned task does not send Django's signal `task_enqueued`.

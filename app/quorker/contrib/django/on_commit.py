@@ -27,7 +27,7 @@ def enqueue_on_commit[**P, R](
 @overload
 def enqueue_on_commit[R](task: Call[R]) -> None: ...
 def enqueue_on_commit[**P, R](
-    task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args, **kwargs: P.kwargs
+    task: "Task[P, R] | AppTask[P, R] | Call[R]", *args: P.args, **kwargs: P.kwargs
 ) -> None:
     """Enqueue the job when the open transaction commits, and never if it or the enclosing savepoint
     rolls back. Outside of a transaction, enqueue it at once. `task` is a Django task or a task of
@@ -51,7 +51,7 @@ def enqueue_on_commit_of[**P, R](
 @overload
 def enqueue_on_commit_of[R](database: str, task: Call[R], /) -> None: ...
 def enqueue_on_commit_of[**P, R](
-    database: str, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs
+    database: str, task: "Task[P, R] | AppTask[P, R] | Call[R]", /, *args: P.args, **kwargs: P.kwargs
 ) -> None:
     """Enqueue the job when the transaction of the database with this alias commits. Unlike
     `enqueue_on_commit`, this function ignores the transactions of other databases.

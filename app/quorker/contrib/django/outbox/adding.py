@@ -71,7 +71,7 @@ class Outbox(BaseOutbox):
     @overload
     def add[R](self, task: Call[R], /) -> None: ...
     def add[**P, R](
-        self, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs
+        self, task: "Task[P, R] | AppTask[P, R] | Call[R]", /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Insert a row that becomes a job if the open transaction commits. `task` is a Django task
         or a task of the App. It can also be a call or a chain, without further arguments. This

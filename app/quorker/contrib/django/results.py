@@ -130,11 +130,11 @@ class DeferredResult(TaskResult):  # type: ignore[type-arg]  # Only the stubs ma
         return "TaskResult(<waits for a commit>)"
 
 
-def deferred_result(result: AnyResult) -> AnyResult:
+def deferred_result[**P, R](result: TaskResult[P, R]) -> TaskResult[P, R]:
     """Return a copy of a result that refuses to be used until its `id` is set."""
     deferred = _copy_as(DeferredResult, result)
     object.__delattr__(deferred, "id")
-    return deferred
+    return cast("TaskResult[P, R]", deferred)
 
 
 def _copy_as(kind: type[AnyResult], result: AnyResult) -> AnyResult:

@@ -117,7 +117,7 @@ class DeferredResult(TaskResult):  # type: ignore[type-arg]  # Only the stubs ma
     @property
     def return_value(self) -> object:
         _ = self.id  # This raises before the commit.
-        return cast("object", super().return_value)
+        return cast("object", super().return_value)  # pyright: ignore[reportUnknownMemberType]
 
     def __eq__(self, other: object) -> bool:
         with suppress(InvalidInput):

@@ -9,8 +9,6 @@ process, because the start of Python would hide their growth.
 The exit code is 1 if an item costs over twice as much in the largest input as in a smaller one.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os
@@ -25,6 +23,7 @@ from typing import Final
 from deployments import cpu_seconds
 from features.interfaces import Timed
 from rounds import parser_of
+lazy from features.groups import GROUPS
 
 FACTORS: Final = (1, 10, 100)
 GROWTH_MAX: Final = 2.0
@@ -76,8 +75,6 @@ def count_growing(groups: Mapping[str, tuple[Callable[[int], Timed], int]], home
 
 
 def main() -> int:
-    from features.groups import GROUPS  # This imports Django and SQLAlchemy.
-
     parser = parser_of(__doc__)
     parser.add_argument("--groups", nargs="+", choices=GROUPS, default=[*GROUPS])
     given = parser.parse_args()

@@ -6,8 +6,6 @@ Each version runs in a process of its own, as the client of one member. The vers
 and the fastest round of each counts. Exit code 1 if a ratio exceeds its limit.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -22,6 +20,7 @@ from typing import Final
 from uuid import UUID
 
 from pydantic import BaseModel
+lazy from servers import LAST_RELEASE, python_of
 
 from quorker import App
 from quorker.values.payload import decode_call
@@ -113,8 +112,6 @@ def measure(address: str) -> dict[str, float]:
 
 
 def main() -> int:
-    from servers import LAST_RELEASE, python_of
-
     pythons = [str(python_of(LAST_RELEASE)), sys.executable]
     rounds: list[list[dict[str, float]]] = [[], []]
     with (

@@ -5,8 +5,6 @@ Threads do not inherit context variables, so the threads of a sync task find it 
 Progress and log lines are collected for each job, and the worker sends them to the store.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping
@@ -19,10 +17,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, overload
 from weakref import WeakKeyDictionary
 
+lazy import trio
+
 from quorker.body_scope import DurableCalls, current_step
 from quorker.errors import NotInJob
 from quorker.retry import own_headers
-from quorker.runtime.late_imports import trio
 from quorker.values.checks import checked_option
 from quorker.values.printable import without_surrogates
 from quorker_core.errors import InvalidInput, QuorkerError

@@ -3,15 +3,13 @@
 `open_member` and `connect` take `async with` on asyncio and trio, and `with` in sync code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Final, TypeAlias, TypeVar, cast
+from typing import Final, TypeAlias, cast
 
 import trio
 
@@ -40,6 +38,8 @@ from quorker_transport.connection import Connection, Status
 from quorker_transport.machine import this_machine
 from quorker_transport.member.config import ANY_PORT, NodeConfig
 from quorker_transport.network.tls import TlsPaths
+lazy from quorker_transport.member.node import Node
+lazy from quorker_transport.member.start import open_node
 
 __all__ = [
     "MachineConnection",
@@ -52,7 +52,6 @@ __all__ = [
     "open_member",
 ]
 
-T = TypeVar("T")
 Open: TypeAlias = Callable[..., AbstractAsyncContextManager[Connection]]
 
 # A connection has at most this many commands in flight, because this many results of the largest
@@ -129,7 +128,7 @@ class MachineConnection:
         """Return the status of the member that answers, with its leader and its address book."""
         return await self._run(self._connection.status)
 
-    async def _run(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _run[T](self, call: Callable[[], Awaitable[T]]) -> T:
         return (
             await call() if self._gateway is None else cast("T", await self._gateway.request(RunThere(call)))
         )
@@ -201,8 +200,6 @@ class MachineConnection:
         raise TimeoutError(f"no other answer arrived within {seconds:g} s")
 
     async def _wait_for_leadership(self, *, leads: bool) -> None:
-        from quorker_transport.member.node import Node  # Clients load no server code.
-
         if not isinstance(node := self._connection, Node):
             raise InvalidInput("a client never leads: use the connection of open_member")
         while node.is_leader != leads:
@@ -256,7 +253,7 @@ class SyncMachineConnection:
         """Return the status of the member that answers."""
         return self._run(self._connection.status)
 
-    def _run(self, call: Callable[[], Awaitable[T]]) -> T:
+    def _run[T](self, call: Callable[[], Awaitable[T]]) -> T:
         refuse_blocking("async with connect(...) as machine: await machine.submit(...)")
         return cast("T", self._gateway.request_blocking(RunThere(call)))
 
@@ -337,8 +334,6 @@ def open_member(
     addresses = members or {}
 
     def open_connection() -> AbstractAsyncContextManager[Connection]:
-        from quorker_transport.member.start import open_node  # Clients load no server code.
-
         check_machine(machine)
         config = NodeConfig(
             machine=machine,

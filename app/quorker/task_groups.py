@@ -6,10 +6,8 @@ App that includes the group, so that the task is registered there like any other
 defaults of that App. The stand-in passes all calls of its tasks on to the including App.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable
-from typing import ParamSpec, TypeVar, Unpack, overload
+from collections.abc import Callable, MutableMapping
+from typing import Unpack, overload
 
 from quorker.application import App
 from quorker.client.gateway import Gateway
@@ -26,9 +24,6 @@ from quorker.values.checks import checked_option
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class TaskGroup(DeclaresSteps):
@@ -62,11 +57,11 @@ class TaskGroup(DeclaresSteps):
         return self._stand_in.including_app() or self._stand_in
 
     @overload
-    def task(  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
+    def task[**P, R](  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
         self, function: Callable[P, CoroutineOf[R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
-    def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
     def task(self, function: UserFunction | None = None, /, **options: Unpack[TaskOptions]) -> object:
@@ -187,6 +182,9 @@ class _StandIn(App):
     def read_result(self, task: str, value: UserValue) -> UserValue:
         app = self.including_app()
         return super().read_result(task, value) if app is None else app.read_result(task, value)
+
+    def early_hashes(self) -> MutableMapping[str, object]:
+        return self.apps[-1].early_hashes() if self.apps else super().early_hashes()
 
     def default_loop(self) -> Loop:
         app = self.including_app()

@@ -1,13 +1,14 @@
 """Runs a member whose wall clock is set from outside, and whose log may have no reader."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
+
+# The clock must be replaced before quorker is imported.
+lazy from quorker.members.local_members import run_member
 
 PROGRAM: Final = (
     *(sys.executable, "-c"),
@@ -39,8 +40,6 @@ def run() -> int:
     read_clock_from(os.open(os.environ[_CLOCK], os.O_RDONLY | os.O_CLOEXEC))
     if os.environ[_CLOSED_LOG] == "1":
         _lose_log()
-    from quorker.members.local_members import run_member
-
     return run_member()
 
 

@@ -8,10 +8,9 @@ In a member, a watcher asks whenever the store has changed. In a client, the fir
 queues of all watchers together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, Protocol, TypeAlias, TypeVar, runtime_checkable
+from itertools import batched
+from typing import Final, Protocol, TypeAlias, runtime_checkable
 
 import trio
 
@@ -20,7 +19,6 @@ from quorker_core.jobs.commands.bounds import QUEUES_PER_COMMAND_MAX
 from quorker_transport.connection import Connection, QueryResult
 from quorker_transport.line import Line
 
-T = TypeVar("T")
 Queues: TypeAlias = tuple[str, ...]
 POLL_S: Final = 0.05  # the polling interval for a connection that has no `wait_applied`
 WOKEN_POLL_S: Final = 1.0
@@ -45,7 +43,7 @@ class FetchWaits:
         self._sleeping: dict[Queues, trio.lowlevel.ParkingLot] = {}
         self._polling = Line[Queues](POLL_S)
 
-    async def next_job(
+    async def next_job[T](
         self, connection: Connection, queues: Queues, fetch: Callable[[], Awaitable[T | None]]
     ) -> T:
         """Call `fetch` whenever the queues have a job, until it returns one."""
@@ -62,7 +60,7 @@ class FetchWaits:
         finally:
             self._wake_two(queues)
 
-    async def _watch(
+    async def _watch[T](
         self, connection: Connection, queues: Queues, fetch: Callable[[], Awaitable[T | None]]
     ) -> T:
         self._watched.add(queues)
@@ -93,8 +91,8 @@ class FetchWaits:
 
     async def _poll(self, connection: Connection) -> None:
         names = sorted({name for place in self._polling for name in place.subject})
-        for first in range(0, len(names), QUEUES_PER_COMMAND_MAX):
-            if (await _has_waiting(connection, names[first : first + QUEUES_PER_COMMAND_MAX])).value:
+        for part in batched(names, QUEUES_PER_COMMAND_MAX, strict=False):
+            if (await _has_waiting(connection, part)).value:
                 self._wake_watchers()
                 return
 

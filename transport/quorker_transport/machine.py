@@ -5,8 +5,6 @@ own with `running_on`. A context variable carries it, so all tasks of that proce
 many processes can share one event loop.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Generator, Sequence
@@ -15,17 +13,13 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import Final, Protocol
+lazy from pathlib import Path
+
+lazy import trio
 
 from quorker_core.disk.filesystem import FileSystem, OpenFile
 from quorker_core.wire.instance import INSTANCE_BYTES
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    import trio
-
-T = TypeVar("T")
 
 
 class LockedDirectory(FileSystem, Protocol):
@@ -87,9 +81,9 @@ class Devices(Protocol):
 
     def replace_file(self, path: Path, data: bytes) -> None: ...
 
-    async def in_thread(self, call: Callable[[], T]) -> T: ...
+    async def in_thread[T](self, call: Callable[[], T]) -> T: ...
 
-    def begin_disk_call(self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
+    def begin_disk_call[T](self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
         """Make the call now or later. `deliver` then gets a function that returns its result."""
         ...
 
@@ -124,8 +118,5 @@ this_machine: Final = _CURRENT.get
 @contextmanager
 def running_on(machine: Machine) -> Generator[None]:
     """Make this block, and all tasks that it starts, use the clocks and devices of `machine`."""
-    token = _CURRENT.set(machine)
-    try:
+    with _CURRENT.set(machine):
         yield
-    finally:
-        _CURRENT.reset(token)

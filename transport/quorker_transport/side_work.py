@@ -8,8 +8,6 @@ as a connection, a query or a report. Its errors are logged, and the process goe
 import trio themselves, because worker processes start sooner without it.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
@@ -18,6 +16,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from traceback import walk_tb
 from typing import Final, cast
+
+lazy import trio
 
 from quorker_core.errors import QuorkerError, StorageFailed
 from quorker_transport.clock import monotonic_ms
@@ -50,8 +50,6 @@ class SideWork:
         if error is None or any(isinstance(each, StorageFailed) for each in _leaves(error)):
             return False
         if isinstance(error, BaseExceptionGroup):
-            import trio
-
             # A cancellation may be dropped from a group, because trio repeats it at the next await.
             error = cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1]
         if not isinstance(error, Exception):
@@ -80,8 +78,6 @@ class SideWork:
 
 async def keep_running(what: str, work: Callable[[], Awaitable[object]]) -> None:
     """Run side work until it returns, and start it again after each error."""
-    import trio
-
     side_work = SideWork(what)
     while True:
         with side_work:
@@ -109,8 +105,6 @@ def side_thread(name: str, work: Callable[[], object]) -> threading.Thread:
 
 def cause_of(error: BaseException) -> str:
     """Describe the error that ends a process, or all errors of a group, without tracebacks."""
-    import trio
-
     causes = [each for each in _leaves(error) if not isinstance(each, trio.Cancelled)]
     texts = [str(each) if isinstance(each, QuorkerError | OSError) else repr(each) for each in causes]
     return "; ".join(dict.fromkeys(texts))

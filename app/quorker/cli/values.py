@@ -1,7 +1,5 @@
 """Parses the values of options: durations, times, members, workers and queues."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, get_args
@@ -12,10 +10,9 @@ from quorker.telemetry.task_logging import LogFormat
 from quorker.values.checks import parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.lifecycle import STATES
+lazy from quorker.options import QueueChoice, WorkerSlots
 
 if TYPE_CHECKING:
-    from quorker.options import QueueChoice, WorkerSlots
-
     StateChoice: TypeAlias = str
     SearchedState: TypeAlias = str
 else:

@@ -12,15 +12,15 @@ Work that the job has given to a `ThreadPoolExecutor` counts as a thread of the 
 of libraries do not count.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Iterator
 from typing import Any, Final
+lazy import asyncio
+
+lazy import trio
 
 from quorker.client.gateway import async_library
 from quorker.context import is_of_current_job, own_task
-from quorker.runtime.late_imports import asyncio, trio
 from quorker_transport.assumptions import assumption, in_own_thread
 
 _OWN_TASKS: Final = ("quorker.client.", "quorker_transport.")

@@ -1,16 +1,15 @@
 """Implements the waits, the branches and the other recorded calls of a body."""
 
-from __future__ import annotations
-
 import inspect
-import uuid
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, NamedTuple, NoReturn, TypeVar
+from typing import Final, NamedTuple, NoReturn
+from uuid import UUID
+lazy import asyncio
 
 from quorker.batches import no_such_batch
 from quorker.body_scope import DefaultTimeout, Suspended, current_body
@@ -30,7 +29,6 @@ from quorker.durable.threads import ThreadWork
 from quorker.errors import BadPayload, BatchPending, JobPending, WaitTimeout
 from quorker.job_maker import ArgumentEncoder
 from quorker.jobs import AnyHandle, JobHandle, ReadResult, error_of, no_such_job
-from quorker.runtime.late_imports import asyncio
 from quorker.steps import AnyStep
 from quorker.tasks import AppHost
 from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
@@ -50,7 +48,6 @@ from quorker_core.signatures import signature_of
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
 
-T = TypeVar("T")
 AHEAD_JOBS: Final = 100
 AHEAD_MS: Final = 10_000
 """A durable job is replayed each time that a job for which it waits finishes. To save replays, a
@@ -144,7 +141,7 @@ class Body:
         self.branch.require_running()
         self.branch.misuse(problem)
 
-    def on_thread(self, ended: Future[T], *, is_daemon: bool) -> None:
+    def on_thread[T](self, ended: Future[T], *, is_daemon: bool) -> None:
         if not self._run.is_over:
             self._run.threads.append(ThreadWork(ended, self.branch.line(), is_daemon))
 
@@ -189,11 +186,11 @@ class Body:
         wt = await self._once("now", lambda: pack(self._run.now_wt()))
         return datetime.fromtimestamp(wt / 1000, UTC)
 
-    async def uuid(self) -> uuid.UUID:
+    async def uuid(self) -> UUID:
         def draw() -> bytes:
-            return pack(str(uuid.UUID(int=this_machine().random.getrandbits(128), version=4)))
+            return pack(str(UUID(int=this_machine().random.getrandbits(128), version=4)))
 
-        return uuid.UUID(await self._once("uuid", draw))
+        return UUID(await self._once("uuid", draw))
 
     async def publish(self, name: str, value: object) -> None:
         # Encode the value in a replay too, so that it raises the same errors as the first run.

@@ -6,8 +6,6 @@ are sorted, arguments count by name, and parameters and fields that have their d
 `matching.py` makes sure that a replay does not depend on those defaults.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable, Mapping
@@ -21,6 +19,8 @@ from hashlib import blake2b
 from types import MappingProxyType
 from typing import Final, NamedTuple
 from uuid import UUID
+
+lazy import msgspec
 
 from quorker.errors import BadPayload
 from quorker.jobs import JobHandle
@@ -191,8 +191,6 @@ def _field_defaults(kind: Annotation) -> Mapping[str, object] | None:
             for each in kind.__attrs_attrs__
         }
     if hasattr(kind, "__struct_fields__"):
-        import msgspec
-
         return {
             each.name: _default(each.default, each.default_factory) for each in msgspec.structs.fields(kind)
         }

@@ -1,14 +1,15 @@
 """Does on asyncio or on trio what an async body needs from its event loop."""
 
-from __future__ import annotations
-
 import contextvars
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Final, TypeAlias
+lazy import asyncio
 
-from quorker.runtime.late_imports import asyncio, in_trio_run, trio
+lazy import trio
+
+from quorker.runtime.late_imports import in_trio_run
 
 Caller: TypeAlias = "asyncio.Task[object] | trio.lowlevel.Task | int"
 """Identifies where code runs: an asyncio task, a trio task, or the id of a thread."""

@@ -8,8 +8,6 @@ A process inherits its environment, user and limits at its start. If loading the
 of them in the worker, the early process is not used.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -17,6 +15,7 @@ import sys
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
+lazy import resource  # Windows lacks this module.
 
 from quorker.runtime.cpus import usable_cpus
 from quorker.runtime.first_process import continue_in_child
@@ -31,7 +30,7 @@ _STARTER: Final = (
     "import sys; sys.path[:] = filter(None, sys.path); "
     "import json, signal; signal.signal(signal.SIGTERM, lambda *_: None); "
     "sys.path += json.loads(sys.argv[1]); "
-    "import gc; gc.disable(); from quorker.worker.child import main; import quorker.public_names; "
+    "import gc; gc.disable(); from quorker.worker.child import main; import quorker.application; "
     "gc.freeze(); gc.enable(); "
     "sys.path[:], *options = json.loads(sys.stdin.buffer.readline() or sys.exit()); "
     "main(*options, *map(int, sys.argv[2:]))"
@@ -116,8 +115,6 @@ def end_early_process() -> None:
 
 def _inherited() -> tuple[object, ...]:
     """Return what a new process would inherit. Raises `OSError` if a standard stream is closed."""
-    import resource  # Windows lacks this module.
-
     umask = os.umask(0o077)
     os.umask(umask)
     users = os.getuid(), os.geteuid(), os.getgid(), os.getegid(), os.getgroups()

@@ -1,11 +1,8 @@
 """Protects clean-up code on asyncio from cancellation, as a shielded scope does on trio."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
-
-from quorker.runtime.late_imports import asyncio
+lazy import asyncio
 
 POLL_SECONDS: Final = 0.02
 

@@ -9,8 +9,6 @@ clock may therefore jump only while every asyncio task is known to sleep, or to 
 or for other tasks. Otherwise it follows real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import selectors
@@ -20,7 +18,7 @@ from concurrent.futures import Executor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -29,8 +27,6 @@ from quorker.client.job_threads import shares_objects
 from quorker.testing.loop_state import NO_LOOP, as_trio_task, seeming
 from quorker.worker.loops import AsyncioLoop, Start
 from quorker_transport.assumptions import assumption
-
-T = TypeVar("T")
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
 """Holds the `SteppedLoop` that runs the current asyncio job. It is also set in the threads to which
@@ -96,15 +92,12 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now()
 
-    def run_in_executor(
+    def run_in_executor[T](
         self, executor: Executor | None, func: Callable[..., T], *args: object
     ) -> asyncio.Future[T]:
         def call() -> T:
-            before = stepped_loop.set(self)
-            try:
+            with stepped_loop.set(self):
                 return func(*args)
-            finally:
-                stepped_loop.reset(before)
 
         is_thread = executor is None or shares_objects(executor)
         return super().run_in_executor(executor, call if is_thread else partial(func, *args))
@@ -126,7 +119,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
             with trio.move_on_after(self._idle_seconds):
                 await self._polling.wait_until_ready()
 
-    async def wait_in_trio(self, wait: Callable[[], Awaitable[T]]) -> T:
+    async def wait_in_trio[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Await trio code from a task of this loop."""
         future: asyncio.Future[T] = self.create_future()
         scope = trio.CancelScope()
@@ -180,12 +173,9 @@ class SteppedAsyncioLoop(AsyncioLoop):
         return True
 
     async def run(self, start: Start) -> Any:
-        before = stepped_loop.set(self._stepped)
-        try:
-            with sync_code():  # The task inherits this context, so quorker detects asyncio in it.
-                return await super().run(start)
-        finally:
-            stepped_loop.reset(before)
+        # The task inherits this context, so quorker detects asyncio in it.
+        with stepped_loop.set(self._stepped), sync_code():
+            return await super().run(start)
 
 
 _WAITS_INSIDE: Final = (asyncio.sleep.__code__, SteppedLoop.wait_in_trio.__code__)

@@ -1,14 +1,12 @@
 """Checks of option values. Errors are `InvalidInput` with the value and what to write."""
 
-from __future__ import annotations
-
 import getpass
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, Literal, TypeAlias
+lazy import platform
 
-from quorker.runtime.late_imports import platform
 from quorker_core.durations import SECOND_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds

@@ -11,8 +11,6 @@ The data is the first of two entries with the same key, so that its error does n
 Classes are recognized by their names, because freezegun replaces `datetime` in every module.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextvars import ContextVar
@@ -21,6 +19,7 @@ from enum import Enum
 from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final
+lazy from zoneinfo import ZoneInfo
 
 from quorker.values.aliases import Annotation
 from quorker_core.packing import EXTENSION_TYPES, Decoded, UserValue, packb, unpackb
@@ -203,8 +202,6 @@ def _duration(text: str) -> timedelta:
 def in_zone(moment: UserValue, name: str) -> UserValue:
     """Return a datetime or a time in the zone of this name. A datetime with an offset stays the
     same instant. Raises `LookupError` if this machine does not know the zone."""
-    from zoneinfo import ZoneInfo
-
     try:
         zone = ZoneInfo(name)
     except (OSError, ValueError, KeyError) as error:

@@ -7,8 +7,6 @@ initial state; the last one says why the recording ended, unless the process was
 `quorker_sim.cluster.stories.recordings.replay` replays a file.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass
@@ -28,7 +26,6 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 from quorker_core.wire.recording_magic import MAGIC
 
-_UNIONS = (Union, get_origin(int | None))
 # A recording has this placeholder instead of a whole state machine, which is compared separately.
 ENTIRE_STORE = "state"
 
@@ -67,7 +64,7 @@ def from_primitive[T](wanted: type[T], plain: Decoded) -> T:
 
 def _value(wanted: Any, plain: Decoded) -> Any:
     origin = get_origin(wanted)
-    if origin in _UNIONS:
+    if origin is Union:
         return None if plain is None else _value(_other_than_none(wanted), plain)
     if origin is tuple:
         return tuple(_value(get_args(wanted)[0], each) for each in plain)

@@ -1,7 +1,5 @@
 """Flight recordings are read back; truncation and damage are reported with their offset."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -12,7 +10,6 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import DropReason, Persist, Send
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, Heartbeat, SnapshotMeta
 from quorker_core.wire.recording import (
-    MAGIC,
     Beginning,
     Framer,
     InputKind,
@@ -23,6 +20,7 @@ from quorker_core.wire.recording import (
     read_recording,
     to_primitive,
 )
+from quorker_core.wire.recording_magic import MAGIC
 
 META = SnapshotMeta(3, 2, ConfState((1, 2, 3), (4,)))
 DURABLE = DurableState(HardState(5, 1, 3), META, (Entry(5, 4, b"x", EntryKind.CONFIG), Entry(5, 5)))

@@ -1,8 +1,6 @@
 """Keeps one connection to the cluster in each process, for sync code in any thread. A URL such as
 `quorker://a:7701,b:7701,c:7701?cluster=shop` names the cluster."""
 
-from __future__ import annotations
-
 import atexit
 import logging
 import re
@@ -14,15 +12,16 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl
 
 import trio
 
 from quorker.admin import bulk, changes
 from quorker.client.gateway import LoopGateway, LoopRequest, QueryRequest, RunThere, SubmitOne
+from quorker.client.naming import client_name
 from quorker.client.operations import Operation, run_operation_sync
-from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection, client_name
+from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection
 from quorker.errors import NotConnected
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
@@ -49,7 +48,6 @@ from quorker_transport.loggers import get_logger
 from quorker_transport.network.endpoint import parse_addresses
 
 log = get_logger("quorker.broker")
-T = TypeVar("T")
 
 CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
 LEASE_SECONDS: Final = 60.0
@@ -78,11 +76,8 @@ task's work, so every request waits up to `PATIENT_SECONDS` for the cluster."""
 
 @contextmanager
 def patiently() -> Generator[None]:
-    before = patience.set(True)
-    try:
+    with patience.set(True):
         yield
-    finally:
-        patience.reset(before)
 
 
 def repeat_in_outage[T](request: Callable[[], T]) -> T:
@@ -170,7 +165,7 @@ class ClusterClient:
         """Block until a member is connected. Raises the same errors as `open_client`."""
         self.call(lambda: self.connection.wait_connected("this process", NO_LISTENER_SECONDS))
 
-    def call(self, function: Callable[[], Awaitable[T]]) -> T:
+    def call[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the thread of the connection, and return its result. The
         function must be safe to repeat."""
         result: T = repeat_in_outage(partial(self._request, RunThere(function)))
@@ -271,7 +266,7 @@ class ClusterClient:
         the prefixes."""
         self.call(lambda: self.connection.listen(callback, prefixes))
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         return run_operation_sync(operation, self.gateway)
 
     def close(self) -> None:

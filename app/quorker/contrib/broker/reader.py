@@ -11,8 +11,6 @@ Nothing stops a running task when its lease ends. If the cluster grants its job 
 again, the running task takes the new lease, and the worker does not get the message a second time.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time
@@ -20,6 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 
 import trio
@@ -159,8 +158,7 @@ class QueueReader:
         for session in self._sessions:
             session.change(queues[:size], prefetch, at_once=at_once)
             queues = queues[size:]
-        for start in range(0, len(queues), size):
-            own = queues[start : start + size]
+        for own in batched(queues, size, strict=False):
             self._sessions.append(
                 _Session(
                     self._settings,

@@ -4,12 +4,10 @@ Django creates a backend object for each thread, and under ASGI for each request
 belongs to the whole process, so it is kept in this module and not in the backend object.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 from django.core.checks import CheckMessage, Error
 from django.tasks import task_backends
@@ -28,8 +26,8 @@ from quorker.connection_context import ConnectionContext
 from quorker.contrib.django.aliases import AnyResult, AnyTask
 from quorker.contrib.django.registering import register
 from quorker.contrib.django.results import (
-    UncommittedResult,
     change,
+    deferred_result,
     new_result,
     read_details,
     result_of,
@@ -44,9 +42,7 @@ from quorker.runtime.importing import import_attribute
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
-
-P = ParamSpec("P")
-R = TypeVar("R")
+lazy from quorker.testing.django_tests import gateway_of_test
 
 OPTIONS: Final = ("app", "open", "retry", "timeout", "enqueue_on_commit")
 
@@ -183,7 +179,7 @@ class QuorkerBackend(BaseTaskBackend):
         result = self._prepare(task, args, kwargs)
         return self._deferred(result, self.app_task(task), args, kwargs)
 
-    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: "Task[P, R]", args: Any, kwargs: Any) -> "TaskResult[P, R]":
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
 
         Args:
@@ -196,27 +192,28 @@ class QuorkerBackend(BaseTaskBackend):
         registered = self.app_task(task)
         if not (registered.options.enqueue_on_commit and (databases := transactions_to_await())):
             return self._enqueued(result, registered.enqueue(*args, **kwargs))
+        result = deferred_result(result)
         defer(databases, self._deferred(result, registered, args, kwargs), f"{task.name}.aenqueue(...)")
         return result
 
-    async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    async def aenqueue[**P, R](self, task: "Task[P, R]", args: Any, kwargs: Any) -> "TaskResult[P, R]":
         """Enqueue a job from async code, like `enqueue`."""
         result = self._prepare(task, args, kwargs)
         await self._aopen_connection()
         registered = self.app_task(task)
         if not (registered.options.enqueue_on_commit and (databases := await atransactions_to_await())):
             return self._enqueued(result, await registered.aenqueue(*args, **kwargs))
+        result = deferred_result(result)
         await adefer(databases, self._deferred(result, registered, args, kwargs))
         return result
 
     def _deferred(self, result: AnyResult, task: RegisteredTask, args: Any, kwargs: Any) -> DeferredCall:
-        """Return the enqueue for a commit to make. Until then, the result refuses to be used."""
+        """Return the enqueue for a commit to make."""
         call = task.deferred(task.new_job(*args, **kwargs))
         call.done = lambda job: self._enqueued(result, job)
-        change(result, __class__=UncommittedResult)
         return call
 
-    def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+    def _prepare[**P, R](self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Create the result before the job is stored, because Django refuses arguments that are
         not JSON while it creates a result."""
         self.validate_task(task)
@@ -227,8 +224,8 @@ class QuorkerBackend(BaseTaskBackend):
             self.app_task(task).new_job(*args, **kwargs)
             raise
 
-    def _enqueued(self, result: TaskResult[P, R], job: AnyHandle) -> TaskResult[P, R]:
-        change(result, __class__=TaskResult, id=job.id)
+    def _enqueued[**P, R](self, result: TaskResult[P, R], job: AnyHandle) -> TaskResult[P, R]:
+        change(result, id=job.id)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -277,8 +274,6 @@ def open_connection_of(app: App) -> Gateway | None:
     for backend in configured_backends():
         if backend.app is app and backend.options.get("open"):
             if is_django_test():
-                from quorker.testing.django_tests import gateway_of_test  # Only tests need this import.
-
                 return gateway_of_test(app)
             backend.open_connection()
     return None
@@ -300,7 +295,7 @@ def register_with(app: App, task: AnyTask) -> RegisteredTask:
     return backend.app_task(task)
 
 
-def as_app_task[**P, R](task: Task[P, R]) -> AppTask[P, R]:
+def as_app_task[**P, R](task: "Task[P, R]") -> AppTask[P, R]:
     """Return a Django task as a task of its App, for what Django's API does not offer:
     `as_app_task(send_receipt).using(batch=batch).enqueue(7)`. Use it for batches, chains and tags,
     or to wait for a result. The returned task does not send Django's signal `task_enqueued`.

@@ -1,8 +1,6 @@
 """Runs user code in a simulated process, and injects faults into it. That code is a web request or
 the attempt of a job."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math
@@ -10,7 +8,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 import greenback
 import trio
@@ -47,8 +45,6 @@ from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import NotApplied
 from quorker_core.packing import Decoded
 from quorker_transport.member.memory import MemoryConnection
-
-T = TypeVar("T")
 
 
 class ProcessDied(BaseException):
@@ -210,7 +206,7 @@ class Caller:
     def perform_blocking(self, request: Request) -> Decoded:
         return self.wait(partial(self.perform, request))
 
-    def wait(self, step: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Await `step` from sync code. If the worker cancels the job meanwhile, raise
         `ProcessDied`, as if the job's process had been killed."""
         if self.is_dead:
@@ -267,11 +263,8 @@ class Caller:
     @contextmanager
     def _judging_steps(self) -> Generator[None]:
         """The error of a step does not leave its task, because the step is tried again."""
-        token = step_observers.set((*step_observers.get(), lambda _: self._judging(BLUNDERS)))
-        try:
+        with step_observers.set((*step_observers.get(), lambda _: self._judging(BLUNDERS))):
             yield
-        finally:
-            step_observers.reset(token)
 
     async def _end(self) -> None:
         """Keep a killed job from reporting an outcome. Raise `LostProcess` if only its worker
@@ -281,7 +274,7 @@ class Caller:
         if self.is_dead:
             await trio.sleep_forever()
 
-    async def _on_points(self, run: Callable[[], Awaitable[T]]) -> T:
+    async def _on_points[T](self, run: Callable[[], Awaitable[T]]) -> T:
         self.reach("at the start")
         value = await run()
         self.reach("at the end")

@@ -1,8 +1,6 @@
 """Starts the guest's program, and reports its exception. If the round removes a sync, that happens
 before anything imports the edited module."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import traceback
@@ -12,6 +10,7 @@ import quorker_jepsen_like
 from quorker_core.errors import CorruptionError
 from quorker_jepsen_like.power_cuts import events
 from quorker_jepsen_like.power_cuts.plan import ROUNDS, RemovedSync
+lazy from quorker_jepsen_like.power_cuts.guest.boot import follow_orders
 
 
 def _remove_sync(sync: RemovedSync) -> None:
@@ -26,8 +25,6 @@ def _run() -> None:
     plan = ROUNDS[os.environ[events.ROUND_VARIABLE]]
     if plan.removed_sync is not None:
         _remove_sync(plan.removed_sync)
-    from quorker_jepsen_like.power_cuts.guest.boot import follow_orders
-
     follow_orders(plan, int(os.environ[events.BOOT_VARIABLE]))
 
 

@@ -1,6 +1,7 @@
 """Finds the public operations of an App and of the objects that it hands out, by introspection."""
 
 import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -65,7 +66,7 @@ class Operation(NamedTuple):
 
 
 def _options_of(method: Callable[..., Any]) -> tuple[str, ...]:
-    for annotation in inspect.get_annotations(method).values():
+    for annotation in get_annotations(method, format=Format.STRING).values():
         if annotation.startswith("Unpack["):
             return tuple(sorted(method.__globals__[annotation[len("Unpack[") : -1]].__optional_keys__))
     return ()

@@ -30,10 +30,10 @@ from quorker_sim.scenario_files.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.world.process_ids import client_id
 from tests.jepsen_like.drawn_deployments import FORMER_FAULTS, generated, is_noticed
+from tests.sim.cluster.files.test_deployments import file
 from tests.sim.deployment.test_apps_in_scenarios import crashing, enqueue, failing
 from tests.sim.deployment.test_deploys import NEW, OLD
 from tests.sim.deployment.test_runs import at
-from tests.sim.cluster.files.test_deployments import file
 
 DRAWN_APP = "tests.sim.deployment.drawn_app:app"
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]

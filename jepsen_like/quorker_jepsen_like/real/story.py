@@ -13,8 +13,8 @@ from quorker_jepsen_like.real.clients import CallLog
 from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_jepsen_like.report import Observations
 from quorker_jepsen_like.runner import Say
-from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.cluster.stories.narration.naming import capitalized, with_process_names
+from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import client, fill, job, rewritten, token

@@ -36,7 +36,7 @@ class RunReport:
     hosts_drew: bool = False  # whether the code of a `Host` has drawn random numbers
     # What a written scenario asks of the parts of its `Simulation`, and whether they did it.
     demands: dict[str, bool] = field(default_factory=dict[str, bool])
-    # The guarantees that the run could not check, each with the reason. See `StackWorld.leave_unchecked`.
+    # The guarantees that the run could not check, each with the reason.
     unchecked: dict[str, str] = field(default_factory=dict[str, str])
     contents: int = 0  # a checksum of the messages of `Hosts`; the order of a set may change it
     lessons: tuple[Lesson, ...] = ()

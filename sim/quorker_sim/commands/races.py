@@ -15,7 +15,8 @@ from quorker_sim.search.processes import interrupts_wait
 from quorker_sim.simulation.saved_races import read_saved
 from quorker_sim.simulation.seed_runs import Budget
 from quorker_sim.world.violation import Violation, hints_of, plain_name
-lazy from quorker_sim import Races, RaceSearch
+lazy from quorker_sim.races.races import Races
+lazy from quorker_sim.races.search import RaceSearch
 
 Show: TypeAlias = Callable[..., None]
 """Takes the JSON document of a result, and then its lines."""

@@ -66,7 +66,9 @@ def view_of(member: SimMember) -> NodeView:
     if member.raft is None:
         return view_of_disk(member.id, member.disk.durable)
     store = member.replica.store if isinstance(member, ReplicaNode) else getattr(member, "state", None)
-    return view_of_core(member.raft, member.applied_index, store, member.disk.durable, is_paused=member.paused)
+    return view_of_core(
+        member.raft, member.applied_index, store, member.disk.durable, is_paused=member.paused
+    )
 
 
 def view_of_disk(node_id: int, disk: DurableLog) -> NodeView:

@@ -20,7 +20,7 @@ def with_repetitions(body: Table, where: str) -> Table:
 
 
 def fitting_chaos_ns(chaos_ns: int, plan: Sequence[Fault], starts_ns: Iterable[int]) -> int:
-    """Return a chaos phase of at least `chaos_ns`, in which all faults end and all requests begin."""
+    """Return at least `chaos_ns`, and enough that all faults end and all requests begin."""
     ends_ns = (fault.at_ns + (fault.for_ns if rule_of(fault.kind).lasts else 0) for fault in plan)
     times = [*(fault.at_ns for fault in plan), *ends_ns, *starts_ns]
     return max((ns + MS for ns in times if chaos_ns < ns <= DURATION_MAX_NS), default=chaos_ns)

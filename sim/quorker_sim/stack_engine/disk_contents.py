@@ -4,8 +4,8 @@ from quorker_core.disk.filesystem import GuardedFileSystem
 from quorker_core.disk.storage_open import is_unused, read_directory, read_identity
 from quorker_core.errors import CorruptionError
 from quorker_core.raft.config import DurableState
-from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 
 
 def read_disk(image: Image | None) -> DurableState | None:

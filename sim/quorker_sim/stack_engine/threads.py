@@ -259,5 +259,5 @@ def _serve(ident: int, call: Callable[[], object]) -> object:
 
 
 def _frame_of(ident: int) -> FrameType | None:
-    """Return the frame of the thread for which the loop makes a call, unless another thread asks."""
+    """Return the frame of the thread that the loop serves, unless another thread asks."""
     return None if is_simulated_thread() else sys._current_frames()[ident]  # pyright: ignore[reportPrivateUsage]

@@ -36,8 +36,8 @@ def violation_in(run: Callable[[], None]) -> Violation | None:
 
 def raise_callers_error(error: BaseException) -> None:
     """Raise an error that says nothing about the run: a warning that the caller has made an error,
-    a case that does not fit its code, or an error that a signal handler has raised. trio and simpy may
-    have wrapped the last."""
+    a case that does not fit its code, or an error that a signal handler has raised. trio and simpy
+    may have wrapped the last."""
     if isinstance(error, Warning | Misfit):
         raise error
     numbers = range(1, signal.NSIG)  # On Windows, `signal.Signals` also has 0, which `getsignal` refuses.

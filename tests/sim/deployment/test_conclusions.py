@@ -5,9 +5,9 @@ import pytest
 from quorker_sim import run
 from quorker_sim.cluster.cases.lease_situations import Stake
 from quorker_sim.stack_engine.operator import Operator
+from tests.sim.cluster.files.test_deployments import file
 from tests.sim.deployment.conclusion_checks import checked
 from tests.sim.deployment.test_runs import JOB, at
-from tests.sim.cluster.files.test_deployments import file
 
 pytestmark = pytest.mark.slow
 

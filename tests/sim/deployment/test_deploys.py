@@ -11,8 +11,8 @@ from quorker_sim import run
 from quorker_sim.commands.replay import read_token
 from quorker_sim.scenario_files.replay_tokens import token_of
 from quorker_sim.scenario_files.scenario import dump, load, parse
-from tests.sim.deployment.test_apps_in_scenarios import crashing, ends, enqueue, failing, jobs_of
 from tests.sim.cluster.files.test_deployments import file
+from tests.sim.deployment.test_apps_in_scenarios import crashing, ends, enqueue, failing, jobs_of
 
 pytestmark = pytest.mark.slow
 

@@ -3,14 +3,21 @@
 import pytest
 
 from quorker_sim import run
-from quorker_sim.cluster.cases.deployments.vocabulary import CHANGES, CLUSTER, FAULT_KEYS, FAULTS, OP_KEYS, OPS
+from quorker_sim.cluster.cases.deployments.vocabulary import (
+    CHANGES,
+    CLUSTER,
+    FAULT_KEYS,
+    FAULTS,
+    OP_KEYS,
+    OPS,
+)
 from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.scenario_files.scenario import parse
+from tests.sim.cluster.files.test_deployments import file
 from tests.sim.deployment import former_conclusions as former
 from tests.sim.deployment.conclusion_checks import checked
 from tests.sim.deployment.drawn_files import APP, drawn_file
 from tests.sim.deployment.test_runs import at
-from tests.sim.cluster.files.test_deployments import file
 
 
 def test_drawn_files_are_valid_and_use_the_whole_vocabulary():

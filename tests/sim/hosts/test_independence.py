@@ -1,4 +1,4 @@
-"""A simulation of `Hosts` needs neither Raft nor the job store, and its files have no key of theirs."""
+"""`Hosts` need neither Raft nor the job store, and their files have no key of either."""
 
 import subprocess
 import sys

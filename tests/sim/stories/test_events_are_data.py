@@ -12,14 +12,14 @@ import pytest
 
 import quorker_sim
 from quorker_sim import run
+from quorker_sim.cluster.stories.narration.naming import with_process_names
+from quorker_sim.cluster.stories.narration.summary import narrate
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import load
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.explain import EVENTS_MAX, chosen
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.cluster.stories.narration.naming import with_process_names
-from quorker_sim.cluster.stories.narration.summary import narrate
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt

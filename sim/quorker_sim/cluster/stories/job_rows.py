@@ -19,7 +19,7 @@ def accounts_of(story: Story) -> Accounts:
 
 
 def timed_periods(story: Story) -> dict[int, tuple[int, int, int, str]]:
-    """Return, by token, the start, the end, the client and the subject of each lease with a `ttl`."""
+    """Return the start, end, client and subject of each lease with a `ttl`, by token."""
     ledger = ledger_of(story)
     assert ledger is not None
     probes = story.facts.probe_jobs

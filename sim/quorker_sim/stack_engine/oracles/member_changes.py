@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from quorker_core.member.membership_changes import Action, MemberChange, table_in
-from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.cluster.stories.words import format_record
+from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation
 

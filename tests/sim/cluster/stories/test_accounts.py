@@ -18,9 +18,9 @@ from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_sim import run
 from quorker_sim.cluster.stories import accounts
 from quorker_sim.cluster.stories.job_summary import ENDS
+from tests.sim.cluster.files.test_deployments import file
 from tests.sim.deployment.conclusion_checks import of_accounts
 from tests.sim.deployment.test_runs import at
-from tests.sim.cluster.files.test_deployments import file
 
 APPS = "tests.sim.cluster.stories.account_apps"
 

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from quorker_sim import run
-from tests.sim.deployment.test_runs import at
 from tests.sim.cluster.files.test_deployments import file
+from tests.sim.deployment.test_runs import at
 
 pytestmark = pytest.mark.slow
 

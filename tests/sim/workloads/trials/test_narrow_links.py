@@ -60,7 +60,9 @@ def large_snapshot():
         Fault(at_ns + SECOND, FaultKind.CONNECTION_RESET, MS, node=3),
     ]
     ops = 50 * (replace(case.subject.ops[0], delay_ms=length_ns // MS),)
-    return replace(case, subject=replace(case.subject, ops=ops), plan=by_time(plan), chaos_ns=at_ns + length_ns)
+    return replace(
+        case, subject=replace(case.subject, ops=ops), plan=by_time(plan), chaos_ns=at_ns + length_ns
+    )
 
 
 def test_snapshot_crosses_a_narrow_link_behind_a_large_buffer(monkeypatch):

@@ -17,9 +17,9 @@ from quorker_core.jobs.records.sessions import LeaseKind
 from quorker_core.raft.messages import Entry
 from quorker_sim.cluster.stories.facts import Facts, name_of
 from quorker_sim.cluster.stories.holders import Changes, Ending, Lease, Ledger, Report
-from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.cluster.stories.narration.tasks import TaskWords, without_job
 from quorker_sim.cluster.stories.words import format_fields, keys_in
+from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import Tag, client, clipped, fill, job_id, tagged, token
 from quorker_sim.world.violation import Reference, subjects_of

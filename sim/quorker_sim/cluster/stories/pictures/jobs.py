@@ -15,8 +15,8 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cluster.stories.accounts import Accounts
 from quorker_sim.cluster.stories.job_table import JobRecord, by_task, worst_first
-from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.cluster.stories.pictures.accounts import draw_accounts
+from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story

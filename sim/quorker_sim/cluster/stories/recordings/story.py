@@ -13,9 +13,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.effects import ConfigChanged, Persist, ReadReady, RoleChanged, Send
 from quorker_core.wire import raft_codec
 from quorker_core.wire.recording import Input, InputKind, Recording
-from quorker_sim.stories.events import NOTHING, EventKind, Note, Trait
 from quorker_sim.cluster.stories.recordings.replay import Difference, replay
-from quorker_sim.stories.story import Story
 from quorker_sim.cluster.stories.words import (
     Forwarded,
     describe_write,
@@ -24,6 +22,8 @@ from quorker_sim.cluster.stories.words import (
     message_details,
     message_to,
 )
+from quorker_sim.stories.events import NOTHING, EventKind, Note, Trait
+from quorker_sim.stories.story import Story
 
 Key: TypeAlias = tuple[int, int, bytes]
 """Identifies a message by its sender, its receiver and its bytes."""

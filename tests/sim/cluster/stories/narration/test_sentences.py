@@ -6,8 +6,8 @@ import pytest
 
 from quorker_sim import run
 from quorker_sim.stories.events import EventKind
-from tests.sim.deployment.test_runs import at
 from tests.sim.cluster.files.test_deployments import file
+from tests.sim.deployment.test_runs import at
 
 
 def sentences(*lines, **cluster):

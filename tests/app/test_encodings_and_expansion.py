@@ -8,7 +8,7 @@ from quorker import App, BadPayload, InvalidInput
 from quorker.dashboard.guard import read_token
 from quorker.values.payload import encode_result
 from quorker_core.errors import ConfigurationError
-from quorker_sim.scenario_files import scenario
+from quorker_sim.scenario_files import scenario, timed_lines
 from quorker_transport.network.credential_files import open_secrets
 
 SECRET = "a-secret-that-is-long-enough-for-a-token"
@@ -83,7 +83,7 @@ def test_values_that_would_expand_hugely_are_refused_before_they_are_encoded(app
 
 
 def test_scenario_with_too_many_repetitions_or_too_deep_nesting_is_refused(monkeypatch):
-    monkeypatch.setattr(scenario, "COPIES_MAX", 1000)
+    monkeypatch.setattr(timed_lines, "COPIES_MAX", 1000)
     with pytest.raises(InvalidInput, match=r"ops\[1\]\.times: .* more than 1000 items"):
         scenario.parse(SCENARIO + (OPERATION + 'every = "1us"\ntimes = 900\n') * 100)
     with pytest.raises(InvalidInput, match="nested too deeply"):

@@ -119,7 +119,7 @@ def test_tour_of_windows(run_on, tmp_path):
     assert "ok clients_connect" in printed
 
 
-def test_full_stack_seed_reports_no_false_violation_on_windows(run_on):
+def test_seed_on_the_stack_engine_reports_no_false_violation_on_windows(run_on):
     assert "1 run" in run_on("win32", "-m", "quorker", "sim", "fuzz", "--seeds", "1", "--profile", "product")
 
 

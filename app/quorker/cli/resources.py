@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
 from operator import attrgetter
-from typing import Annotated, Final, TypeAlias, TypeVar
+from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 import trio
 from cyclopts import App as Program
@@ -44,6 +44,7 @@ from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_transport.connection import Connection, Status
 
 T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
 Read: TypeAlias = Callable[[int | None, str], Operation[Page[T]]]
 
 PREVIEW_ROWS: Final = 20
@@ -51,17 +52,17 @@ READ_BACK_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True)
-class Resource[T]:
+class Resource(Generic[T_contra]):  # noqa: UP046  # From `__replace__`, pyright would infer invariance.
     """Pairs a kind of object, such as jobs or queues, with the columns of its table. The first
     column is the object's name."""
 
     kind: Kind
-    columns: Columns[T]
+    columns: Columns[T_contra]
 
-    def name_of(self, row: T) -> str:
+    def name_of(self, row: T_contra) -> str:
         return str(next(iter(self.columns.values()))(row))
 
-    def print(self, rows: Sequence[T], output: Format) -> None:
+    def print(self, rows: Sequence[T_contra], output: Format) -> None:
         print_rows(output, rows, self.columns)
 
 

@@ -6,8 +6,7 @@ annotation may differ after a deploy. No detail changes what earlier releases re
 The value and its data are walked together by columns (`columns.py`).
 """
 
-from collections.abc import Container, MutableSet
-from collections.abc import Set as AbstractSet
+from collections.abc import Container
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import GenericAlias
@@ -44,7 +43,6 @@ from quorker.values.hints import (
     object_classes,
     plain_defaults,
     private_fields_of,
-    split,
 )
 from quorker.values.marking import class_names, marked_data
 from quorker.values.marks import (
@@ -108,8 +106,6 @@ class _Walk:
             return self._of_dicts(values, data, wanted)
         if stored not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
             return data
-        if any(split(each)[0] in (AbstractSet, MutableSet) for each in members(wanted)):
-            return data  # The items of such a set have never had marks, and its bytes must stay.
         items = values if issubclass(kind, _SEQUENCES) else [*map(_in_order_of, data, values, strict=True)]
         is_whole = [len(one) == len(other) for one, other in zip(items, data, strict=True)]
         return map_groups(partial(self._of_lists, wanted), is_whole, items, data)

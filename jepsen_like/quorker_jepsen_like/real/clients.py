@@ -143,9 +143,8 @@ class CallLog:
     callbacks: dict[str, Sequence[str]] = field(
         default_factory=dict[str, Sequence[str]]
     )  # with their batch's jobs
-    schedules: dict[str, set[RecurOp]] = field(
-        default_factory=dict[str, set[RecurOp]]
-    )  # what was asked of each
+    schedules: dict[str, set[RecurOp]] = field(default_factory=dict[str, set[RecurOp]])
+    """What was asked of each schedule."""
     malformed: Counter[bool] = field(default_factory=Counter[bool])  # by whether they were refused
     holds: dict[int, Execution] = field(default_factory=dict[int, Execution])  # of fetches and locks
     settled: set[str] = field(default_factory=set[str])  # fetched jobs that were acknowledged

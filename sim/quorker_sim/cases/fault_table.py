@@ -400,7 +400,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         of="losses",
     ),
     K.WIPE: FaultRule(
-        "the target crashes and gets an empty disk; the real stack has `--rejoin-if-empty` unless `amount` is 1",
+        "the target crashes and gets an empty disk; the stack engine has `--rejoin-if-empty` unless `amount` is 1",
         "{who} crashes, and gets an empty disk",
         on=On.CORE | On.MACHINE | On.APP | On.PROCESSES,
         of="losses",

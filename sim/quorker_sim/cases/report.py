@@ -43,13 +43,11 @@ class RunReport:
 
 
 def breach_words(report: RunReport) -> str:
-    """Return the words that complete "this run". A user's simulation has its own oracles."""
+    """Return the words that complete "this run"."""
     subject = report.case.subject
     if (violation := report.violation) is None:
         labels = dict.fromkeys(subject.breach_label(each.violation.oracle) for each in report.lessons)
         return f"{' and '.join(labels)}, as expected" if labels else "keeps every guarantee"
-    if isinstance(subject, UsersSimulation):
-        return f"breaks {violation}"
     return f"{subject.breach_label(violation.oracle)}: {violation.detail}"
 
 

@@ -11,6 +11,7 @@ from typing import Self
 from quorker_sim.cases.devices import DiskKnobs
 from quorker_sim.cases.faults import Fault
 from quorker_sim.cases.fields import DRAW_MAX, within
+from quorker_sim.world.violation import plain_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +130,7 @@ class UsersSimulation(Subject):
         return replace(super().until(end_ns), custom=steps)
 
     def breach_label(self, oracle: str) -> str:
-        return f"breaks {oracle}"
+        return f"breaks {plain_name(oracle)}"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -28,7 +28,7 @@ class CallRecorder:
     """Adds the calls of one client to the story, if the run records one."""
 
     def __init__(self, story: Story | None, client: int, is_dead: Callable[[], bool] = lambda: False) -> None:
-        self._is_dead = is_dead  # The tasks of a killed process of the full stack still unwind.
+        self._is_dead = is_dead  # The tasks of a killed process on the stack engine still unwind.
         self._story = story
         self._lane = f"c{client}"
         self._kind = ""  # of the operation that the client is performing

@@ -8,7 +8,15 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.devices import NetworkKnobs
 from quorker_sim.cases.subjects import Subject, UsersSimulation
 from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, Op
-from quorker_sim.cluster.cases.subjects import Members, OnCore, SimulationOnStack, StoreAlone, WithClients
+from quorker_sim.cluster.cases.subjects import (
+    BareRaft,
+    Members,
+    OnCore,
+    SimulationOnStack,
+    StoreAlone,
+    WithClients,
+)
+from quorker_sim.cluster.cases.variants import with_jobs
 from quorker_sim.search.reductions import (
     Candidates,
     Reductions,
@@ -36,16 +44,7 @@ class OfCluster(Reductions):
     counts = ("clients", "colocated")
 
     def with_fewer_clients(self, case: Case) -> Candidates[Case]:
-        """Also yield cases with fewer clients inside members."""
-        subject = case.subject
-        if not isinstance(subject, WithClients):
-            return
-        for clients in range(1, subject.jobs.clients + 1):
-            ops = tuple(op if op.kind in OF_MEMBERSHIP else _up_to(clients, op) for op in subject.ops)
-            for colocated in range(min(subject.jobs.colocated, clients) + 1):
-                jobs = replace(subject.jobs, clients=clients, colocated=colocated)
-                fewer = case.with_subject(replace(subject, jobs=jobs, ops=ops))
-                yield with_clients_up_to(clients, fewer), f"{clients} clients, {colocated} of them in members"
+        yield from ()
 
 
 class OfMembers(OfCluster):
@@ -60,13 +59,32 @@ class OfMembers(OfCluster):
         for voters in range(least, subject.voters + 1):
             for spares in range(subject.spares + 1):
                 if (voters, spares) != (subject.voters, subject.spares):
-                    yield _resized(case.of(Members), voters, spares), f"{voters} voters and {spares} spares"
+                    yield (
+                        self._resized(case.of(Members), voters, spares),
+                        f"{voters} voters and {spares} spares",
+                    )
+
+    def _resized(self, case: Case[Members], voters: int, spares: int) -> Case[Members]:
+        nodes = voters + spares
+        has_clients = case.subject.clients > 0
+        ops = (
+            op if has_clients and op.kind not in OF_MEMBERSHIP else _up_to(nodes, op)
+            for op in case.subject.ops
+        )
+        subject = replace(case.subject, voters=voters, spares=spares, ops=tuple(ops))
+        if isinstance(subject, OnCore):
+            subject = replace(subject, dead_in_calm=min(subject.dead_in_calm, (voters - 1) // 2))
+        return replace(
+            case,
+            subject=subject,
+            clocks=case.clocks[:nodes] + case.clocks[len(case.nodes) :],
+            plan=tuple(replace(fault, node=min(fault.node, nodes)) for fault in case.plan),
+        )
 
     def size_of(self, case: Case) -> Size:
         size = super().size_of(case)
         subject = case.of(Members).subject
         return size._replace(
-            clients=size.clients + (subject.jobs.colocated if isinstance(subject, WithClients) else 0),
             amounts=size.amounts + sum(op != op.with_defaults() for op in subject.ops),
             odd_times=sum(op.at_ns % MS > 0 for op in subject.ops),
         )
@@ -75,7 +93,27 @@ class OfMembers(OfCluster):
         return line_about(case, len(case.of(Members).subject.ops))
 
 
-class OfUsersCodeOnStack(OfMembers):
+class OfClients(OfMembers):
+    def with_fewer_clients(self, case: Case) -> Candidates[Case]:
+        """Also yield cases with fewer clients inside members."""
+        subject = case.of(WithClients).subject
+        for clients in range(1, subject.jobs.clients + 1):
+            ops = tuple(op if op.kind in OF_MEMBERSHIP else _up_to(clients, op) for op in subject.ops)
+            for colocated in range(min(subject.jobs.colocated, clients) + 1):
+                jobs = replace(subject.jobs, clients=clients, colocated=colocated)
+                fewer = case.with_subject(replace(subject, jobs=jobs, ops=ops))
+                yield with_clients_up_to(clients, fewer), f"{clients} clients, {colocated} of them in members"
+
+    def _resized(self, case: Case[Members], voters: int, spares: int) -> Case[Members]:
+        resized = super()._resized(case, voters, spares).of(WithClients)
+        return with_jobs(resized, colocated=min(resized.subject.jobs.colocated, voters))
+
+    def size_of(self, case: Case) -> Size:
+        size = super().size_of(case)
+        return size._replace(clients=size.clients + case.of(WithClients).subject.jobs.colocated)
+
+
+class OfUsersCodeOnStack(OfClients):
     is_slow = True
 
     def unusual_settings(self, case: Case) -> list[Setting]:
@@ -109,26 +147,12 @@ class OfStoreAlone(OfCluster):
 
 
 def reductions_of_cluster(subject: Subject) -> Reductions:
-    if isinstance(subject, StoreAlone):
-        return OfStoreAlone()
-    return OfUsersCodeOnStack() if isinstance(subject, SimulationOnStack) else OfMembers()
-
-
-def _resized(case: Case[Members], voters: int, spares: int) -> Case:
-    nodes = voters + spares
-    subject = replace(case.subject, voters=voters, spares=spares)
-    ops = (_up_to(nodes, op) if op.kind in OF_MEMBERSHIP or not subject.clients else op for op in subject.ops)
-    subject = replace(subject, ops=tuple(ops))
-    if isinstance(subject, WithClients):
-        subject = replace(subject, jobs=replace(subject.jobs, colocated=min(subject.jobs.colocated, voters)))
-    if isinstance(subject, OnCore):
-        subject = replace(subject, dead_in_calm=min(subject.dead_in_calm, (voters - 1) // 2))
-    return replace(
-        case,
-        subject=subject,
-        clocks=case.clocks[:nodes] + case.clocks[len(case.nodes) :],
-        plan=tuple(replace(fault, node=min(fault.node, nodes)) for fault in case.plan),
-    )
+    by_kind: dict[type[Subject], type[Reductions]] = {
+        StoreAlone: OfStoreAlone,
+        BareRaft: OfMembers,
+        SimulationOnStack: OfUsersCodeOnStack,
+    }
+    return by_kind.get(type(subject), OfClients)()
 
 
 def _up_to[T: Op](count: int, op: T) -> T:

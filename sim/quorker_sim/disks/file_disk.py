@@ -59,7 +59,7 @@ class MachineDied(Exception):
     """Raised by a file system call to simulate that the process died just before the call."""
 
 
-class FileFaults:
+class FailingCalls:
     """Runs before every file system call, and may fail the call or end the process there.
 
     The process dies after `calls_left` more calls. With `dies_renaming`, it dies before the name of
@@ -142,7 +142,7 @@ class FileDisk(SimDisk):
         self.tell: Callable[[str], object] = ignore  # adds an event to the run's story
         # After each recovery without damage, this gets a copy of the disk as it was before.
         self.on_recovered: Callable[[FileDisk], None] = ignore
-        self.fs.before = self.faults = FileFaults(self.fs, self.happened)
+        self.fs.before = self.faults = FailingCalls(self.fs, self.happened)
         self._file_key = key(seed, "disk files", node_id)
         self._file_draws = 0
         self._empty = durable.state
@@ -190,7 +190,7 @@ class FileDisk(SimDisk):
             if self._below(8) == 0:
                 self._crash_in_recovery()
                 attempted = self.fs.image()  # A power cut changes files, and the member is not to blame.
-            with self._trouble():
+            with self._planned_failure():
                 storage = self._open_files()
         except CorruptionError as error:
             self._refuse(str(error), attempted)
@@ -509,7 +509,7 @@ class FileDisk(SimDisk):
         clone.happened = []
         clone.facts = None
         clone.tell = ignore
-        clone.fs.before = clone.faults = FileFaults(clone.fs, clone.happened)
+        clone.fs.before = clone.faults = FailingCalls(clone.fs, clone.happened)
         clone.durable = self.durable.image()
         clone._acknowledged = self._acknowledged.copy()
         clone.failing = False
@@ -556,7 +556,7 @@ class FileDisk(SimDisk):
         group = self._group()
         assert storage is not None
         try:
-            with self._trouble():
+            with self._planned_failure():
                 self._write_files(storage, group)
         except DiskFull:
             self.happened.append("found no room")
@@ -649,7 +649,7 @@ class FileDisk(SimDisk):
         """Call `act`, and return whether it succeeded. Any storage failure other than a full disk
         also ends the process."""
         try:
-            with self._trouble():
+            with self._planned_failure():
                 return act() is not False
         except DiskFull:
             self.happened.append("found no room")
@@ -659,7 +659,7 @@ class FileDisk(SimDisk):
             return False
 
     @contextmanager
-    def _trouble(self) -> Generator[None]:
+    def _planned_failure(self) -> Generator[None]:
         """Let a planned fsync failure happen in this block. Raise a violation if the storage
         rejects a call as invalid, or if it retries or ignores the failed fsync."""
         self.faults.failing_sync, self.failing = self.failing, False

@@ -42,7 +42,7 @@ from quorker_sim.sans_io.recording import MessageWords
 from quorker_sim.sans_io.world import World
 from quorker_sim.stories.ending import consequences_in, end_story, violation_in
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import Reply, Request, format_foreign, text_of
+from quorker_sim.stories.words import Foreign, Reply, Request, format_foreign, text_of
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.kernel import Callback
@@ -52,7 +52,6 @@ from quorker_sim.world.violation import Violation
 POLL_NS: Final = 10 * MS
 ADVICE: Final = "use `self.files` and `self.send` instead"
 K = FaultKind
-WORDS: Final = MessageWords(format_foreign, lambda message: {"message": type(message.said).__name__})
 
 
 class HostRun(SansIoStage[World[SimulationOfHosts], ServiceMachine]):
@@ -79,7 +78,7 @@ class HostRun(SansIoStage[World[SimulationOfHosts], ServiceMachine]):
             lossless = replace(case.network, in_order=True, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
             case = replace(case, network=lossless)
             self.healthy_network = replace(HEALTHY_NETWORK, in_order=True)
-        self.world = world = World(case, trace, self._deliver, WORDS)
+        self.world = world = World(case, trace, self._deliver, MessageWords(format_foreign, _details_of))
         world.network.size_of = lambda item: len(repr(item[0].said))
         world.network.on_duplicated = lambda _: world.note("duplicate of a message between members")
         if connections or any(fault.kind is K.CONNECTION_RESET for fault in case.plan):
@@ -232,6 +231,10 @@ class HostHandle(SimulatedCluster):
     def _end(self, number: int, value: object, error: Exception | None) -> None:
         if done := self._open.pop(number, None):
             done(value, error)
+
+
+def _details_of(message: Foreign) -> dict[str, str]:
+    return {"message": type(message.said).__name__}
 
 
 def _clock_of(number: int, case: Case) -> NodeClock:

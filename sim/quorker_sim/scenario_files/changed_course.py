@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.version import VERSION
-from quorker_sim.cases.report import RunReport
+from quorker_sim.cases.report import RunReport, is_own_failure
 from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.scenario_files.heading import DESCRIPTION_OF_0_4, Found
 from quorker_sim.scenario_files.replay_tokens import code_hash
@@ -34,7 +34,7 @@ def found_in(report: RunReport, profile: str = "") -> Found:
     """Return what a file records about its run. For a pass, that is only the version."""
     if report.violation is None:
         return Found(VERSION)
-    missed = report.missed if isinstance(report.case.subject, UsersSimulation) else ()
+    missed = () if is_own_failure(report) else report.missed
     idle = tuple(f"plan[{position}]" for position in missed)
     return Found(
         VERSION, code_hash(report.case), report.digest, plain_name(report.violation.oracle), profile, idle

@@ -77,9 +77,8 @@ class TaskRunner(Holder):
     ) -> None:
         super().__init__(number, process, connection, checks.leases)
         self.running: list[JobGrant] = []
-        self.waits: dict[
-            int, LockOp | FetchOp
-        ] = {}  # the fetches and locks that are not granted yet, by their `id`
+        # The fetches and locks that are not granted yet, by their `id`.
+        self.waits: dict[int, LockOp | FetchOp] = {}
         self.begun: set[int] = set()  # the tokens of all jobs, fetches and locks that it has used
         self.sent_past: set[type[Command]] = set()  # the kinds of commands that operations sent themselves
         self.name = name  # by which an operator pauses the worker

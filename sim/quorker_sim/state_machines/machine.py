@@ -91,7 +91,7 @@ class SimulatedMachine(SimulatedCode):
         if case.network.outlive_ppm:
             raise InvalidInput(ONLY_OF_HOSTS.format("network.outlive"))
         if not isinstance(case.subject, SimulationOnCore):
-            raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
+            raise InvalidInput("real: a state machine does not run on the stack engine; leave `real` out")
 
     def may_shrink(self, case: Case, smaller: Case) -> bool:
         """Faster heartbeats would clutter the story."""

@@ -1,13 +1,16 @@
 """Defines the warning of a simulation, for what changes no verdict."""
 
+import os
 import sys
 import warnings
 from collections.abc import Generator
 from contextlib import contextmanager
-from traceback import walk_stack
-from typing import Any
+from typing import Any, Final
 
-from quorker.isolation import is_of_simulator
+import quorker.isolation
+import quorker_sim
+
+_SIMULATOR: Final = tuple(os.path.join(each.__path__[0], "") for each in (quorker.isolation, quorker_sim))
 
 
 class SimulationWarning(UserWarning):
@@ -21,10 +24,7 @@ class SimulationWarning(UserWarning):
 
 def warn(text: str) -> None:
     """Issue a `SimulationWarning` at the line that has called the simulator."""
-    frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
-    modules = (frame.f_globals.get("__name__", "") for frame, _ in frames)
-    level = next((level for level, module in enumerate(modules, 1) if not is_of_simulator(module)), 1)
-    warnings.warn(text, SimulationWarning, stacklevel=level)
+    warnings.warn(text, SimulationWarning, skip_file_prefixes=_SIMULATOR)
 
 
 @contextmanager

@@ -81,7 +81,7 @@ def test_campaign_that_keeps_going_tells_only_its_first_failure(capsys: Capture,
     assert main(further.split()) == EXIT_REFUSED
 
 
-def test_campaign_without_a_profile_also_runs_the_real_stack() -> None:
+def test_campaign_without_a_profile_also_runs_the_stack_engine() -> None:
     chunks = [*chunks_of(FuzzOptions(seeds=100).plan(), ())]
     sizes = {"short": 50, "leases": 15, "real": 3}
     assert chunks == [Chunk(name, turn * size, size) for turn in (0, 1) for name, size in sizes.items()]

@@ -251,7 +251,7 @@ def test_importing_quorker_sim_loads_its_submodules_only_on_first_use() -> None:
         getattr(quorker_sim, "walk")  # noqa: B009  # type checkers would refuse the attribute written directly
 
 
-def test_inspected_state_of_a_real_stack_run_agrees_with_its_events() -> None:
+def test_inspected_state_of_a_run_on_the_stack_engine_agrees_with_its_events() -> None:
     crash = Fault(1_500 * MS, FaultKind.CRASH, 300 * MS, Target.LEADER)
     ops = (EnqueueOp(1_200 * MS, 2),)
     finished = run(

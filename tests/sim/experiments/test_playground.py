@@ -295,7 +295,7 @@ def test_every_scenario_of_the_menu_starts():
         page.start_shipped(name)
 
 
-def test_file_for_the_real_stack_keeps_its_timing_and_shows_its_warnings():
+def test_file_for_the_stack_engine_keeps_its_timing_and_shows_its_warnings():
     page, text = PlaygroundPage(), 'timing = "default"\nchaos = "6m"\njobs = { ttl = "7s" }'
     twins, length = ask(page, "start_scenario", f"real = true\n{text}")["notes"]
     assert "stand-ins" in twins

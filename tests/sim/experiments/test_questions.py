@@ -167,7 +167,7 @@ def test_call_of_a_client_that_crashes_stays_unknown():
     assert finished.longest_wait_ms() == math.inf
 
 
-def test_full_stack_records_the_same_calls():
+def test_stack_engine_records_the_same_calls():
     kinds = ["enqueue", "lock", "read-linear"]
     ops = [{"kind": kind, "node": 1, "at": "1.5s"} for kind in kinds]
     for real in (False, True):

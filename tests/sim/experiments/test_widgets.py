@@ -112,7 +112,7 @@ def test_timeline_widget_embeds_all_events_of_the_run_in_one_iframe(widgets, cra
     assert len(read_story(html.unescape(frame).encode()).events) == len(crash.events)
 
 
-def test_controls_of_the_real_stack_offer_what_a_real_cluster_accepts(widgets):
+def test_controls_of_the_stack_engine_offer_what_a_real_cluster_accepts(widgets):
     plan = [{"kind": "pause", "at": "100ms", "for": "100ms"}]
     real = run({"real": True, "timing": "default", "voters": 1, "jobs": {"clients": 1}, "plan": plan})
     told, drawn = [], SimpleNamespace(png=lambda: b"picture")

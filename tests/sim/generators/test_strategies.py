@@ -152,7 +152,7 @@ def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
 def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for each in fields(cls):
-            # These strategies draw no full-stack runs, and only those of `waits` are `reliable`.
+            # These strategies do not use the stack engine, and only `waits` has `reliable` runs.
             if each.name in (*OF_REAL_PROCESSES, "reliable"):
                 continue
             values = {getattr(knobs, each.name) for case in expanded for knobs in knobs_of(case, cls)}

@@ -63,11 +63,11 @@ def search_of(*calls, target=None, after_fault=False, **options):
     )._search(2)
 
 
-TROUBLES = (get, 200), (get, 404), (get, 500), (get, 200, 81), (asyncio.sleep, 9)
+DISRUPTIONS = (get, 200), (get, 404), (get, 500), (get, 200, 81), (asyncio.sleep, 9)
 
 
 def test_troubles_after_a_fault_are_counted_without_a_warning():
-    search = search_of(*TROUBLES, after_fault=True)
+    search = search_of(*DISRUPTIONS, after_fault=True)
     assert (search.failure, search.warnings) == (None, [])
     assert re.sub(LINE, "here", search.evidence()).splitlines()[2:] == [
         "excused errors: 2 FileNotFoundError here",
@@ -87,7 +87,7 @@ def test_troubles_without_a_fault_fail_unless_they_are_expected():
     for call, event in events.items():
         detail = search_of(call).failure.violation.detail
         assert re.match(f"before any fault, {event}.*: .*expected_errors", detail)
-    expecting = search_of(*TROUBLES, expected_errors=[OSError, TimeoutError, 500])
+    expecting = search_of(*DISRUPTIONS, expected_errors=[OSError, TimeoutError, 500])
     assert (expecting.failure, expecting.warnings) == (None, [])
     assert "HTTP server errors: 2 status 500 from web" in expecting.evidence()
 

@@ -108,9 +108,7 @@ class JobsKnobs:
     timing: str = one_of("fast", "default")  # with `real`: the timing profile of the members
     endless_ppm: int = chance()  # with `real`: the share of tasks that work until they are stopped
     grace_ms: int = within(100, 0, HOUR_MS)  # with `real`: how long jobs may continue at a shutdown
-    idle_ms: int = within(
-        30_000, 1, HOUR_MS
-    )  # with `real`: a client closes a session that is idle for so long
+    idle_ms: int = within(30_000, 1, HOUR_MS)  # with `real`: a client closes a session after this idle time
     audit: bool = True  # with `application`: at the end, check searches, results, histories and backups
 
 

@@ -267,7 +267,7 @@ class OnCore(Members):
 
     def why_idle(self, fault: Fault, disk: DiskKnobs) -> Iterator[str]:
         if On.CORE not in rule_of(fault.kind).on and not fault.waits:
-            yield f"kind: {fault.kind} strikes the real stack only; add real = true, or simulate an App"
+            yield f"kind: {fault.kind} strikes the stack engine only; add real = true, or simulate an App"
         yield from super().why_idle(fault, disk)
 
 

@@ -27,7 +27,13 @@ def with_jobs[S: WithClients](case: Case[S], **knobs: Any) -> Case[S]:
 
 
 def with_ops[S: Members](case: Case[S], more: Iterable[Op]) -> Case[S]:
-    return case.with_subject(replace(case.subject, ops=by_time((*case.subject.ops, *more))))
+    """Return the case with more operations, and all of them sorted by time."""
+    return with_only_ops(case, by_time((*case.subject.ops, *more)))
+
+
+def with_only_ops[S: Members](case: Case[S], ops: Iterable[Op]) -> Case[S]:
+    """Return the case with these operations, in this order, instead of its own."""
+    return case.with_subject(replace(case.subject, ops=tuple(ops)))
 
 
 def at_level[S: WithClients](case: Case[S], level: int) -> Case[S]:

@@ -45,7 +45,7 @@ def doubts_of(case: Case) -> Iterator[str]:
         if fault.kind is K.WIPE and fault.amount and not is_unnoticed:
             yield (
                 f"amount: this key has no effect, because this {fault.kind} takes only the amount "
-                f"{UNNOTICED}, and only on the real stack; leave it out"
+                f"{UNNOTICED}, and only on the stack engine; leave it out"
             )
         if isinstance(subject, JobsOnStack):
             yield from _of_slow_disk(fault, case.with_subject(subject))
@@ -61,7 +61,7 @@ def doubts_of(case: Case) -> Iterator[str]:
     if is_reliable and OpKind.FETCH in kinds and OpKind.OFFER not in kinds:
         yield f"ops[{kinds.index(OpKind.FETCH)}].kind: a fetch takes only the jobs of `offer`; add that operation"
     if subject.prompt and isinstance(subject, OnStack):
-        yield "prompt: the checks of promptness cannot watch the real stack; leave `prompt` or `real` out"
+        yield "prompt: the checks of promptness cannot watch the stack engine; leave `prompt` or `real` out"
 
 
 def misses_of_cluster(reports: Sequence[RunReport], *, are_all: bool) -> list[str]:
@@ -87,7 +87,7 @@ def _of_slow_disk(fault: Fault, case: Case[JobsOnStack]) -> Iterator[str]:
         return
     if 0 < fault.amount * case.disk.median_ns < blocking_sync_ns(case):
         yield (
-            f"amount: this {fault.kind} has no effect, because the real stack syncs its log in no time "
+            f"amount: this {fault.kind} has no effect, because the stack engine syncs its log in no time "
             f"below {duration_text(blocking_sync_ns(case))}; raise the amount, or leave `real` out"
         )
 

@@ -135,7 +135,7 @@ def _of_knobs(keys: CaseKeys) -> Iterator[str]:
     if not keys.real:
         for name in ("fast_periods", "keep_going", "rejoin_if_empty", "disk_trial"):
             if getattr(keys, name):
-                yield f"{name}: only the real stack has this setting; leave it out, or set real = true"
+                yield f"{name}: only the stack engine has this setting; leave it out, or set real = true"
     if disk.segment_bytes % SECTOR_BYTES:
         yield f"disk.segment_bytes: {disk.segment_bytes} must be a multiple of {SECTOR_BYTES}"
     if jobs is not None and not 0 <= jobs.colocated <= (most := min(jobs.clients, keys.voters)):

@@ -97,7 +97,7 @@ def problems(keys: CaseKeys) -> Iterator[str]:
 
 def _refusal(key: str, what: str) -> str:
     reason = REASONS.get(what, "only simulated processes can do that")
-    return f"{key}: the real stack cannot run {what}, because {reason}; leave it out, or run without `real`"
+    return f"{key}: the stack engine cannot run {what}, because {reason}; leave it out, or run without `real`"
 
 
 def unused_settings(keys: CaseKeys) -> Iterator[str]:

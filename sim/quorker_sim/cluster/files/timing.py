@@ -104,7 +104,7 @@ def doubts_of_timing(keys: CaseKeys, written: Container[str]) -> Iterator[str]:
     sync_ns = blocking_sync_ns(keys.case.of(JobsOnStack))
     if "disk.median" in written and 0 < keys.disk.median_ns < sync_ns:
         yield (
-            "real: the real stack syncs its log in no time if `disk.median` is below "
+            "real: the stack engine syncs its log in no time if `disk.median` is below "
             f"{duration_text(sync_ns)}; to measure such a fast disk, leave `real` out"
         )
     stops = (jobs.colocated and kinds & {K.STOP, K.UPGRADE, K.DOWNGRADE}) or any(

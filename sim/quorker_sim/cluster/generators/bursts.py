@@ -16,7 +16,7 @@ from quorker_sim.cluster.cases.message_keys import FILTERED
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import OF_MEMBERSHIP, EnqueueOp, LockOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.cluster.cases.variants import at_level
+from quorker_sim.cluster.cases.variants import at_level, with_only_ops
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, US
 
@@ -42,7 +42,7 @@ def in_bursts(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     ):
         if (draw := Stream(case.seed, "in bursts", purpose)).chance(share_ppm):
             case = change(draw, case, case.subject.jobs)
-    return case.with_subject(replace(case.subject, ops=by_time(case.subject.ops)))
+    return with_only_ops(case, by_time(case.subject.ops))
 
 
 def _first_leader_ns(case: Case[JobsOnCore]) -> int:
@@ -84,21 +84,15 @@ def _contending(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Case[J
         replace(op.of(EnqueueOp), at_ns=at_ns, unique=True, key=0)
         for op in _draw_ops(draw, case, (K.ENQUEUE,), 6)
     ]
-    return case.with_subject(replace(case.subject, ops=(*case.subject.ops, *locks, *unique)))
+    return with_only_ops(case, (*case.subject.ops, *locks, *unique))
 
 
 def _mixing_up(draw: Stream, case: Case[JobsOnCore], _: JobsKnobs) -> Case[JobsOnCore]:
-    return case.with_subject(
-        replace(
-            case.subject, ops=(*case.subject.ops, *_draw_ops(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10))
-        )
-    )
+    return with_only_ops(case, (*case.subject.ops, *_draw_ops(draw, case, (K.MIX_UP, K.MIX_UP, K.OFFER), 10)))
 
 
 def _spreading(draw: Stream, case: Case[JobsOnCore], _: JobsKnobs) -> Case[JobsOnCore]:
-    return case.with_subject(
-        replace(case.subject, ops=(*case.subject.ops, *_draw_ops(draw, case, (K.SPREAD,), 1)))
-    )
+    return with_only_ops(case, (*case.subject.ops, *_draw_ops(draw, case, (K.SPREAD,), 1)))
 
 
 def _reading_behind(draw: Stream, case: Case[JobsOnCore], jobs: JobsKnobs) -> Case[JobsOnCore]:

@@ -15,7 +15,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs, RaftKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack, Members, OnCore
-from quorker_sim.cluster.cases.variants import obstacle, turned_into, with_ops
+from quorker_sim.cluster.cases.variants import obstacle, turned_into, with_only_ops, with_ops
 from quorker_sim.cluster.generators import on_stack
 from quorker_sim.cluster.generators.bursts import in_bursts
 from quorker_sim.cluster.generators.clients import (
@@ -198,7 +198,7 @@ def _with_ops(case: Case[JobsOnCore], profile: Profile) -> Case[JobsOnCore]:
     ops = _of_clients(Stream(case.seed, "client ops"), profile, case.subject.jobs.clients, case.chaos_ns)
     if case.subject.spares:
         ops = by_time((*ops, *_churn(Stream(case.seed, "churn beside jobs"), profile, case)))
-    case = with_more_operations(case.with_subject(replace(case.subject, ops=ops)), profile.ops_max)
+    case = with_more_operations(with_only_ops(case, ops), profile.ops_max)
     return _with_new_members(with_every_operation(case) if profile.mixed else case)
 
 

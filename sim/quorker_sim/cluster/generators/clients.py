@@ -13,7 +13,7 @@ from quorker_sim.cases.faults import Fault, FaultKind, Target
 from quorker_sim.cluster.cases.numbered_ops import enqueue_from_number, op_from_number
 from quorker_sim.cluster.cases.operations import EnqueueOp, Op, OpKind, PauseQueueOp, RecurOp
 from quorker_sim.cluster.cases.subjects import JobsOnCore
-from quorker_sim.cluster.cases.variants import changes_versions, with_jobs, with_ops
+from quorker_sim.cluster.cases.variants import changes_versions, with_jobs, with_only_ops, with_ops
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -87,7 +87,7 @@ def _by_storage_api(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
         for op in case.subject.ops
     ]
     return with_jobs(
-        case.with_subject(replace(case.subject, ops=tuple(ops))),
+        with_only_ops(case, ops),
         invisibility_ms=draw.choice((300_000, 1_500, 300)),
     )
 
@@ -104,7 +104,7 @@ def _under_limits(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
         else op
         for op in case.subject.ops
     ]
-    return case.with_subject(replace(case.subject, ops=tuple(ops)))
+    return with_only_ops(case, ops)
 
 
 # ---------------------------------------------------------------------- everything at once
@@ -162,7 +162,7 @@ def with_every_operation(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     ]
     strikes = [_strike(draw, case, kind) for kind in STRIKES]
     knobs = {"invisibility_ms": draw.choice((1_500, 300)), "max_lost_deliveries": draw.between(2, 4)}
-    return with_jobs(with_plan(case.with_subject(replace(case.subject, ops=by_time(ops))), strikes), **knobs)
+    return with_jobs(with_plan(with_only_ops(case, by_time(ops)), strikes), **knobs)
 
 
 def _strike(draw: Stream, case: Case[JobsOnCore], kind: FaultKind) -> Fault:
@@ -190,7 +190,7 @@ def using_level_5(case: Case[JobsOnCore], *, always_administers: bool) -> Case[J
             return replace(op, start_ms=draw.choice((0, 1, 150, 600)), end_ms=draw.choice((0, 400, 1_500)))
         return op
 
-    case = case.with_subject(replace(case.subject, ops=tuple(map(changed, case.subject.ops))))
+    case = with_only_ops(case, map(changed, case.subject.ops))
     operator = Stream(case.seed, "operator")
     if not (operator.chance(250_000) or always_administers):
         return case

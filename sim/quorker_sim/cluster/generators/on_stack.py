@@ -13,7 +13,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.numbered_ops import op_from_number
 from quorker_sim.cluster.cases.operations import MemberOp, Op, OpKind, SendOp
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, OnStack
-from quorker_sim.cluster.cases.variants import with_jobs
+from quorker_sim.cluster.cases.variants import with_jobs, with_only_ops
 from quorker_sim.cluster.files.stack_limits import FURTHER_OPS, LIKELY_OPS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
@@ -94,7 +94,7 @@ def with_changes_of_members[S: OnStack](draw: Stream, case: Case[S]) -> Case[S]:
         ops.append(op_from_number(at_ns, kind, old if kind is K.REMOVE else spare, old))
         if kind is K.ADD_LEARNER and draw.below(2):
             ops.append(MemberOp(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare))
-    return case.with_subject(replace(case.subject, ops=by_time(ops)))
+    return with_only_ops(case, by_time(ops))
 
 
 def with_troubled_clients[S: OnStack](draw: Stream, case: Case[S]) -> Case[S]:

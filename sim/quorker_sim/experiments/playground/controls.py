@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from quorker_sim.cases.faults import Fault, FaultKind
 from quorker_sim.cases.fields import HOUR_MS, HOUR_NS
 from quorker_sim.cluster.cases.operations import EnqueueOp
+from quorker_sim.cluster.cases.variants import with_only_ops
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 from quorker_sim.world.units import MS
@@ -153,7 +154,7 @@ class Controls:
     def _enqueue(self, member: int) -> None:
         assert isinstance(self._cluster, JobsCluster)
         op = EnqueueOp(self._instant(), member, patience_ms=HOUR_MS)
-        self.case = self.case.with_subject(replace(self.case.subject, ops=(*self.case.subject.ops, op)))
+        self.case = with_only_ops(self.case, (*self.case.subject.ops, op))
         self._cluster.schedule(op)
 
     def _instant(self) -> int:

@@ -34,7 +34,7 @@ EVENTS_MAX: Final = 200_000
 ACTIONS_MAX: Final = 1_000
 TICKS_PER_ELECTION: Final = 100
 RECOVERY_ELECTIONS: Final = 10
-NO_REAL_STACK: Final = "The browser cannot run the real stack; for real = true, use `quorker sim run`"
+NO_STACK_ENGINE: Final = "The browser cannot run the stack engine; for real = true, use `quorker sim run`"
 
 
 def slow_cluster(seed: int, members: int) -> Case[JobsOnCore]:
@@ -94,7 +94,7 @@ class Playground:
         case = case or slow_cluster(seed, members)
         check_case(case, "playground")
         if isinstance(case.subject, OnStack):
-            raise InvalidInput(NO_REAL_STACK)
+            raise InvalidInput(NO_STACK_ENGINE)
         self.case = on_core(case)
         self.mutant = mutant
         self.work_max = math.inf

@@ -24,7 +24,7 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.verification.mutants.promises import linked_jobs
 from quorker_sim.workloads.profiles import PROFILES, expand
-from quorker_sim.workloads.trials.disks import TROUBLES
+from quorker_sim.workloads.trials.disks import DISRUPTIONS
 from quorker_sim.workloads.trials.waits import suspended_twice
 
 WAIT_TRIALS_MIN: Final = 8  # Their share of the time would be one run.
@@ -77,7 +77,7 @@ def source_named(name: str) -> Source:
         runs_min = CASE_RUNS_MIN.get(bugs[0].case, 1)
         return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs, runs_min=runs_min)
     tested = [each for each in GUARANTEES.values() if name in each.profiles]
-    runs_min = 2 * len(TROUBLES) if PROFILES[name].disk_trials else 1
+    runs_min = 2 * len(DISRUPTIONS) if PROFILES[name].disk_trials else 1
     if PROFILES[name].wait_trials:
         runs_min = WAIT_TRIALS_MIN
     return Source(

@@ -56,7 +56,7 @@ class Guarantee:
     @property
     def condition(self) -> str:
         """Return the words that complete "a run in which"."""
-        return f"{self.stake}, on the real stack" if self.real_code else self.stake
+        return f"{self.stake}, on the stack engine" if self.real_code else self.stake
 
     def has_oracle(self, oracle: str) -> bool:
         return plain_name(oracle) in (*self.oracles, *self.checks)

@@ -12,6 +12,7 @@ from quorker_sim.cases.fields import DRAW_MAX
 from quorker_sim.cluster.cases.knobs import StoreKnobs
 from quorker_sim.cluster.cases.operations import Move, UseOp
 from quorker_sim.cluster.cases.subjects import BuiltInApp, StoreAlone
+from quorker_sim.cluster.cases.variants import with_only_ops
 from quorker_sim.oracles.general.results import KEPT
 from quorker_sim.oracles.general.steps import RECEIVED
 from quorker_sim.verification.mutants.application import of_enqueues
@@ -29,11 +30,7 @@ def results_and_backlog(seed: int) -> Case[StoreAlone]:
 def unfit_signals(seed: int) -> Case[BuiltInApp]:
     """Return a case without faults whose durable jobs get signals of the wrong type."""
     case = of_enqueues(seed)
-    return case.with_subject(
-        replace(
-            case.subject, ops=tuple(replace(op.of(UseOp), action="unfit-signals") for op in case.subject.ops)
-        )
-    )
+    return with_only_ops(case, (replace(op.of(UseOp), action="unfit-signals") for op in case.subject.ops))
 
 
 def _evict_uncounted(tables: Tables, key: str) -> None:

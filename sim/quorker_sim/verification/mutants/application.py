@@ -28,6 +28,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.operations import UseOp
 from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnCore
+from quorker_sim.cluster.cases.variants import with_only_ops
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, before, bug, instead
@@ -81,9 +82,7 @@ def of_enqueues(seed: int) -> Case[BuiltInApp]:
 def of_bodies(seed: int) -> Case[BuiltInApp]:
     """Return a case like `of_enqueues`, with durable jobs that get signals and cancels."""
     case = of_enqueues(seed)
-    return case.with_subject(
-        replace(case.subject, ops=tuple(replace(op.of(UseOp), action="workflow") for op in case.subject.ops))
-    )
+    return with_only_ops(case, (replace(op.of(UseOp), action="workflow") for op in case.subject.ops))
 
 
 def _cover_before_writing(

@@ -31,7 +31,7 @@ from quorker_sim.cluster.cases.operations import (
     RecurOp,
 )
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
-from quorker_sim.cluster.cases.variants import at_level, obstacle, with_ops
+from quorker_sim.cluster.cases.variants import at_level, obstacle, with_only_ops, with_ops
 from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.workloads.profiles import (
     CHURN,
@@ -364,7 +364,7 @@ def limited(seed: int) -> Case[JobsOnCore]:
     case = busy(seed)
     kinds = (*[OpKind.LIMITED] * 4, OpKind.PULL, OpKind.DELETE, OpKind.FETCH)
     ops = _draw_ops(Stream(seed, "limited"), _times(case, 200, 40), kinds, case.subject.clients)
-    return case.with_subject(replace(case.subject, ops=ops))
+    return with_only_ops(case, ops)
 
 
 def busy_at_level_3(seed: int) -> Case[JobsOnCore]:
@@ -380,7 +380,7 @@ def working(seed: int) -> Case[JobsOnCore]:
     case = busy(seed)
     kinds = (*[OpKind.JOURNAL] * 2, OpKind.DIVIDE, OpKind.PAUSE_SERVER, *[OpKind.ENQUEUE] * 2)
     ops = _draw_ops(Stream(seed, "working"), _times(case, 200, 25), kinds, case.subject.clients)
-    return case.with_subject(replace(case.subject, ops=ops))
+    return with_only_ops(case, ops)
 
 
 def by_contract(seed: int) -> Case[JobsOnCore]:
@@ -425,7 +425,7 @@ def keeping_dates(seed: int) -> Case[JobsOnCore]:
     """Return a case like `keeping_time`, with a start date and an end date on every schedule."""
     case = keeping_time(seed)
     ops = [replace(op, start_ms=50, end_ms=300) if isinstance(op, RecurOp) else op for op in case.subject.ops]
-    return case.with_subject(replace(case.subject, ops=tuple(ops)))
+    return with_only_ops(case, ops)
 
 
 def wrong_for_good(seed: int) -> Case[JobsOnCore]:
@@ -585,7 +585,7 @@ def crowded(seed: int) -> Case[JobsOnCore]:
             least_retention_ms=draw.choice((0, 300)),
         ),
     )
-    return case.with_subject(replace(case.subject, ops=_draw_ops(draw, _times(case, 300, 30), kinds, 3)))
+    return with_only_ops(case, _draw_ops(draw, _times(case, 300, 30), kinds, 3))
 
 
 def editing(seed: int) -> Case[JobsOnCore]:
@@ -605,11 +605,7 @@ def contending(seed: int) -> Case[JobsOnCore]:
         op_from_number(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
         for at_ns in _times(case, 200, 30)
     ]
-    return case.with_subject(
-        replace(
-            case.subject, ops=tuple(replace(op.of(LockOp), hold_ms=draw.log_uniform(10, 4_000)) for op in ops)
-        )
-    )
+    return with_only_ops(case, (replace(op.of(LockOp), hold_ms=draw.log_uniform(10, 4_000)) for op in ops))
 
 
 def lagging(seed: int) -> Case[JobsOnCore]:

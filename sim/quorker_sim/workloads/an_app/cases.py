@@ -13,7 +13,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs, MachineKnobs
 from quorker_sim.cluster.cases.lease_situations import DISTURBING
 from quorker_sim.cluster.cases.operations import ACTIONS, AppOp, OpKind, PlainOp, UseOp
 from quorker_sim.cluster.cases.subjects import BareRaft, BuiltInApp
-from quorker_sim.cluster.cases.variants import turned_into
+from quorker_sim.cluster.cases.variants import turned_into, with_only_ops
 from quorker_sim.cluster.generators.on_stack import (
     APP_FAULTS,
     READY_NS,
@@ -124,7 +124,7 @@ def with_two_actions(draw: Stream, case: Case[BuiltInApp]) -> Case[BuiltInApp]:
     """Return the case, in which the App performs only two of its kinds of actions."""
     kinds = [op.action for op in draw.sample(case.subject.ops_of(UseOp), 2)]
     ops = (replace(op, action=draw.choice(kinds)) if isinstance(op, UseOp) else op for op in case.subject.ops)
-    return case.with_subject(replace(case.subject, ops=tuple(ops)))
+    return with_only_ops(case, ops)
 
 
 def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[AppOp]) -> Case[BuiltInApp]:

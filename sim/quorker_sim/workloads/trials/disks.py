@@ -1,7 +1,7 @@
 """Plans the runs of the profile `disks`, in which a real member has trouble with its data.
 
-Consecutive seeds go through `TROUBLES`, and draw only the details. Member 1 usually leads, and one
-client keeps sending jobs. The run continues after the disruption, so that neglected work is seen.
+Consecutive seeds go through `DISRUPTIONS`, and draw only the details. Member 1 usually leads, and
+one client keeps sending jobs. The run continues after the disruption, so that neglected work is seen.
 """
 
 from collections.abc import Callable
@@ -178,7 +178,7 @@ class Trial:
         self._pause = 500
 
 
-TROUBLES: Final = (
+DISRUPTIONS: Final = (
     Trial.low_disk, Trial.stalled_disk, Trial.unexpected_empty_directory, Trial.interrupted_snapshot,
     Trial.full_disk, Trial.damaged_file, Trial.refused_snapshot, Trial.empty_directory, Trial.failed_disk,
     Trial.unexpected_older_directory, Trial.slow_disk, Trial.interrupted_snapshot, Trial.diverged_member,
@@ -189,5 +189,5 @@ TROUBLES: Final = (
 
 def trial(seed: int, *disruptions: Callable[[Trial], None]) -> Case:
     """Return the trial of a seed, which has one of these disruptions, or of all."""
-    chosen = disruptions or TROUBLES
+    chosen = disruptions or DISRUPTIONS
     return Trial(seed).planned(chosen[seed % len(chosen)])

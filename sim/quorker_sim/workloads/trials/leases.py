@@ -420,9 +420,8 @@ class _Trial:
 
     def _prefetched(self) -> None:
         self._set(slots=1)
-        if (
-            self._disruption is Disruption.NO_LEADER
-        ):  # A client learns the level for prefetching when it connects.
+        # A client learns the level for prefetching when it connects.
+        if self._disruption is Disruption.NO_LEADER:
             for node in self._case.nodes:
                 self._fault(-500, F.LINE_RESET, 1, node=node)
         self._use(-self._draw.between(70, 130), "prefetch", RIVAL)

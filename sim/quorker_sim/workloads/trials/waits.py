@@ -44,7 +44,7 @@ OF_ANY_CLUSTER: Final = (
     F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.CLIENT_CRASH, F.LINE_RESET, F.LINE_STALL, F.LINE_DROP, F.CRASH,
     F.SILENT_CRASH, F.STOP, F.PAUSE, F.DISK_STALL,
 )  # fmt: skip
-OTHER_KIND: Final = (
+BETWEEN_MEMBERS: Final = (
     F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.TRANSFER, F.CONNECTION_RESET, F.CONNECTION_DROP, F.POWER_CUT,
 )  # fmt: skip
 DEPOSING: Final = (F.CRASH, F.SILENT_CRASH, F.STOP, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE)
@@ -72,7 +72,7 @@ def trial(seed: int) -> Case:
     """Return a run whose clients have one address or three. A worker may be inside a member."""
     draw = Stream(seed, "kind of wait trial")
     members = draw.choice((1, 3, 3))
-    kinds = OF_ANY_CLUSTER + OTHER_KIND if members > 1 else OF_ANY_CLUSTER
+    kinds = OF_ANY_CLUSTER + BETWEEN_MEMBERS if members > 1 else OF_ANY_CLUSTER
     plan = _Plan(seed, members, workers=draw.choice((1, 1, 2)))
     if draw.below(2):
         plan.add_drawn_fault(0, kinds, draw.choice((Target.LEADER, Target.ANY)))
@@ -168,9 +168,8 @@ class _Plan:
         self, *, is_embedded: bool = False, timings: Sequence[str] = ("default", "default", "fast")
     ) -> Case:
         """Return the run. Its last jobs need every slot, so that each worker must take some."""
-        self._ops.append(
-            IncrementOp(_at(self._late - 10_000), self._caller)
-        )  # The caller finds a member that works.
+        # The caller finds a member that works.
+        self._ops.append(IncrementOp(_at(self._late - 10_000), self._caller))
         for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
             self.enqueue(self._late)
         draw = self._draw

@@ -66,7 +66,7 @@ def test_saved_scenario_keeps_timeouts_that_equal_the_defaults_without_timing(ke
     assert parse(dump(scenario)) == scenario
 
 
-def test_members_of_the_real_stack_get_the_election_timeout_and_the_lease(monkeypatch):
+def test_members_of_the_stack_engine_get_the_election_timeout_and_the_lease(monkeypatch):
     timings, open_node = [], stack.open_node
     monkeypatch.setattr(stack, "open_node", lambda each: timings.append(each.timing) or open_node(each))
     jobs = {"clients": 1, "ttl": "7s"}

@@ -17,7 +17,7 @@ def test_slow_disk_that_is_still_too_fast_is_a_mistake():
     assert "syncs its log in no time" in str(mistakes_in(parse(REAL | {"plan": [SLOW]})))
 
 
-def test_disk_that_is_too_fast_to_take_time_warns_only_on_the_real_stack_with_timing():
+def test_disk_that_is_too_fast_to_take_time_warns_only_on_the_stack_engine_with_timing():
     keys = {"disk": {"median": "500us"}}
     with pytest.warns(SimulationWarning, match="syncs its log in no time"):
         parse(REAL | keys)

@@ -145,7 +145,7 @@ def feeling_programs(seen):
     return with_functions({name: partial(feel, seen, number) for number, name in NAMES.items()})
 
 
-def sample_fast_simulator(seen, cluster):
+def sample_core_engine(seen, cluster):
     run, ns = cluster._run, cluster.env.now
     now, states = ns // MS, {}
     for who, process in {**run.nodes, **{f"c{n}": each for n, each in run.clients.items()}}.items():
@@ -178,7 +178,7 @@ def sample_fast_simulator(seen, cluster):
     return states
 
 
-def sample_real_stack(seen, cluster):
+def sample_stack_engine(seen, cluster):
     world, stack, ns = cluster._run.world, cluster._run.stack, cluster.env.now
     now, states = ns // MS, {}
     whose = {name: int(name[1:]) if name.startswith("n") else name for name in stack.processes}

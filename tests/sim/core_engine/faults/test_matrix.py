@@ -118,7 +118,7 @@ def expected_on(on, kind):
 def observe(on, kind, arguments):
     """Inject one fault into a healthy world. Return the run, the symptoms and the fault's time."""
     seen, began = Symptoms(), []
-    sample = {On.MACHINE: symptoms.sample_fast_simulator, On.APP: symptoms.sample_real_stack}.get(on)
+    sample = {On.MACHINE: symptoms.sample_core_engine, On.APP: symptoms.sample_stack_engine}.get(on)
 
     class Warming(Oracle):
         def setup(self, client):

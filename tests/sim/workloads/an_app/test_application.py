@@ -133,7 +133,7 @@ def test_stack_engine_runs_thorough_checks_and_calls_promptness_not_tested(monke
     case = using("enqueue", thorough=True, prompt=True)
     assert run_case(case).violation is None
     assert set(checked) == {"n1"}
-    with pytest.raises(NotTested, match="prompt: the checks of promptness cannot watch the real stack"):
+    with pytest.raises(NotTested, match="prompt: the checks of promptness cannot watch the stack engine"):
         run(parse(dump(Scenario("prompt", case)))).check()
 
 

@@ -21,7 +21,7 @@ from quorker_sim.verification.guarantees.table import GUARANTEES, selected
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.workloads.profiles import DISKS, expand
-from quorker_sim.workloads.trials.disks import TROUBLES, Trial, trial
+from quorker_sim.workloads.trials.disks import DISRUPTIONS, Trial, trial
 from quorker_sim.workloads.wanted_situations import never_seen
 from quorker_transport.directory.disk_thread import DiskThread
 from quorker_transport.member.driver import Driver
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_one_round_of_trials_reaches_every_situation_and_breaks_nothing():
-    reports = [run_case(expand(seed, DISKS)) for seed in range(len(TROUBLES))]
+    reports = [run_case(expand(seed, DISKS)) for seed in range(len(DISRUPTIONS))]
     assert [(each.case.seed, each.violation) for each in reports if each.violation] == []
     seen = {what for each in reports for what in each.sometimes}
     assert never_seen([DISKS.name], seen) == {}
@@ -49,7 +49,7 @@ def test_member_that_is_killed_in_a_sync_is_not_blamed_for_the_entry_of_that_syn
 
 def test_default_verify_has_every_trouble():
     chunks = Schedule(selected([]), 0).chunks(GUARANTEES, is_endless=False)
-    assert sum(each.count for each in chunks if each.profile == DISKS.name) >= len(TROUBLES)
+    assert sum(each.count for each in chunks if each.profile == DISKS.name) >= len(DISRUPTIONS)
 
 
 def test_leader_that_fires_schedules_on_a_full_disk_is_rejected(monkeypatch):

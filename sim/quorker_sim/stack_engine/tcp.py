@@ -42,7 +42,7 @@ class Endpoint:
         self.draw = draw
         self.is_dead = False
         self.sockets: list[Socket] = []
-        self.broken_connections = 0  # how often a fault has reset or dropped its connections
+        self.broken_connections: int = 0  # how often a fault has reset or dropped its connections
         self.dropped_connections = 0  # how many of them were dropped without a reset
         self.held_back: list[tuple[Socket, bytes, Sequence[Sent]]] | None = None  # during a slow sync
         self.on_io: Callable[[], None] = lambda: None

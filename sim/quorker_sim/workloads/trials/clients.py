@@ -1,7 +1,8 @@
 """Plans short runs of the stack engine, each of which repeats one situation of a client many times.
 
 The trials of `trials/leases.py` keep a few leases through one long disruption. So their locks
-seldom change hands, their calls seldom time out, and the checks that need a healthy cluster are off.
+seldom change hands, their calls seldom time out, and the checks that need a healthy cluster are
+off.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,8 @@
 """Plans the runs of the profile `disks`, in which a real member has trouble with its data.
 
 Consecutive seeds go through `DISRUPTIONS`, and draw only the details. Member 1 usually leads, and
-one client keeps sending jobs. The run continues after the disruption, so that neglected work is seen.
+one client keeps sending jobs. The run continues after the disruption, so that neglected work is
+seen.
 """
 
 from collections.abc import Callable

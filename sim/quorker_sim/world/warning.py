@@ -5,12 +5,15 @@ import sys
 import warnings
 from collections.abc import Generator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 import quorker.isolation
-import quorker_sim
 
-_SIMULATOR: Final = tuple(os.path.join(each.__path__[0], "") for each in (quorker.isolation, quorker_sim))
+_FOLDERS: Final = (
+    f"{Path(quorker.isolation.__file__).parent}{os.sep}",
+    f"{Path(__file__).parents[1]}{os.sep}",
+)
 
 
 class SimulationWarning(UserWarning):
@@ -24,7 +27,7 @@ class SimulationWarning(UserWarning):
 
 def warn(text: str) -> None:
     """Issue a `SimulationWarning` at the line that has called the simulator."""
-    warnings.warn(text, SimulationWarning, skip_file_prefixes=_SIMULATOR)
+    warnings.warn(text, SimulationWarning, skip_file_prefixes=_FOLDERS)
 
 
 @contextmanager

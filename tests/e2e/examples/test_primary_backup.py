@@ -36,8 +36,8 @@ def test_primary_backup_store_loses_no_acknowledged_write(bugs):
 def test_planted_bug_is_found_and_explained(bugs, name, shown):
     failure = getattr(bugs, name).search(seeds=60).failure
     assert failure is not None
-    if name == "missing_fsync":  # Some of its failures need two writes, but this one does not.
-        failure = bugs.missing_fsync.run(Path(__file__).with_name("missing_fsync.toml"))
+    if name != "early_answer":  # Some of their failures need several writes, but the saved ones do not.
+        failure = getattr(bugs, name).run(Path(__file__).with_name(f"{name}.toml"))
     small = failure.shrink()
     assert [step.name for step in small.case.subject.custom].count("Writes") == 1
     assert shown in small.explain()

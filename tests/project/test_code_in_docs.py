@@ -28,8 +28,8 @@ def blocks(page: Path, language: str) -> list[str]:
 
 
 def test_first_job_of_the_readme_runs_as_printed(tmp_path):
-    _, tasks = blocks(ROOT / "README.md", "python")
-    *_, session = blocks(ROOT / "README.md", "console")
+    tasks, _ = blocks(ROOT / "README.md", "python")
+    *_, session, _ = blocks(ROOT / "README.md", "console")
     (tmp_path / "tasks.py").write_text(tasks)
     ran = subprocess.run(
         [sys.executable, "-W", "error", "tasks.py"],
@@ -70,7 +70,7 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
     (script,) = blocks(ROOT / "docs/operate/plan.md", "sh")
     for port, free in zip(("7701", "7702", "7703"), free_addresses(3), strict=True):
         script = script.replace(f"127.0.0.1:{port}", free)
-    (tmp_path / "tasks.py").write_text(blocks(ROOT / "README.md", "python")[1])
+    (tmp_path / "tasks.py").write_text(blocks(ROOT / "README.md", "python")[0])
     (tmp_path / "quorker").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{COMMAND_SCRIPT}" "$@"\n')
     (tmp_path / "quorker").chmod(0o700)
     env = {name: value for name, value in os.environ.items() if not name.startswith("QUORKER_")}

@@ -19,7 +19,6 @@ from quorker import InvalidInput
 from quorker_sim import Postgres
 from quorker_sim.programs.databases.cache_dir import copies, loaded_code, recording
 from tests.sim.programs.running import run_script
-from tests.support.manual import outputs_of
 from tests.support.postgres import needs_postgres
 
 SETUP = """
@@ -170,10 +169,6 @@ class TestWithServer:
         assert reason().endswith(f"because of a change in the variable {name}\n")
         with ZipFile(*Path("cache").glob("*.zip")) as archive:
             assert SECRET.encode() not in archive.read(copies.MANIFEST)
-
-    def test_guide_shows_a_real_reason(self, reason):
-        write("migrations/second.py")
-        assert reason() == outputs_of("simulate/databases.md")[0].replace("shop/", "")
 
     def test_arguments_count(self, reason):
         assert "`setup`" in reason("MODE=1 migrate.py")

@@ -100,8 +100,11 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     members = tables.index.batches.get(command.batch_id, OrderedIds())
     limit = tables.limits.piece
     page = list(islice(members.after(command.after), limit))
+    cursor = page[-1][0] if len(page) == limit else None
+    if tables.at_level.cancels_whole_batches and not command.after and cursor is not None:
+        tables.batches.cancels[command.batch_id] = tables.order
     cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], WITH_BATCH)
-    return done((cancelled, page[-1][0] if len(page) == limit else None))
+    return done((cancelled, cursor))
 
 
 def evict_batches(tables: Tables, limit: int) -> int:

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 from quorker_core import self_checks
@@ -57,6 +58,7 @@ class JobBatch(NamedTuple):
 
 
 BATCH_ROW: Final = 13
+BATCH_CANCEL_ROW: Final = 151
 BATCH_BYTES: Final = 1500
 MEMBER_COUNTS: Final = {
     SUCCEEDED: "succeeded",
@@ -68,12 +70,17 @@ MEMBER_COUNTS: Final = {
 
 
 class Batches(dict[str, JobBatch], Table):
-    """Holds batches by id. `by_creation` lists their ids for paging."""
+    """Holds batches by id. `by_creation` lists their ids for paging.
+
+    From level 10 on, `cancels` has each batch whose cancel needed several commands, with the
+    store's running number at the first of them.
+    """
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self.by_creation = OrderedIds()
         self.expiry = Timers()
+        self.cancels: dict[str, int] = {}
 
     def add(self, batch: JobBatch) -> None:
         self[batch.id] = batch
@@ -94,6 +101,7 @@ class Batches(dict[str, JobBatch], Table):
 
     def remove(self, batch: JobBatch) -> None:
         del self[batch.id]
+        self.cancels.pop(batch.id, None)
         self.by_creation.remove(batch.created)
         self._bytes -= BATCH_BYTES + len(batch.name)
         self.expiry.move(batch.id, batch.expires_lt, 0)
@@ -103,15 +111,20 @@ class Batches(dict[str, JobBatch], Table):
 
     def freeze(self) -> FrozenRows:
         batches = list(self.values())
-        return lambda: ((BATCH_ROW, *batch) for batch in batches)
+        cancels = [(BATCH_CANCEL_ROW, *each) for each in self.cancels.items()]
+        return lambda: chain(((BATCH_ROW, *batch) for batch in batches), cancels)
 
     def readers(self) -> RowReaders:
-        return {BATCH_ROW: self._read}
+        return {BATCH_ROW: self._read, BATCH_CANCEL_ROW: self._read_cancel}
 
     def _read(self, *fields: Decoded) -> None:
         batch = JobBatch(*fields)
         require(batch.id not in self, "a batch twice")
         self.add(batch)
+
+    def _read_cancel(self, batch_id: Decoded, order: Decoded) -> None:
+        require(batch_id in self, "the cancel of an unknown batch")
+        self.cancels[batch_id] = order
 
     def problems(self) -> Iterator[str]:
         """Yield a message for each batch whose counts disagree with its stored jobs. Evicted jobs

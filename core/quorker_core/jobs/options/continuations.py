@@ -62,11 +62,10 @@ def resolve(tables: Tables, budget: int) -> int:
     spent = 0
     while tables.unresolved and spent < budget:
         parent_id = next(iter(tables.unresolved))
-        parent = tables.jobs.get(parent_id)
         state = tables.outcome_of_parent(parent_id) or ""
         decided = _decided(tables, parent_id, state, budget - spent)
         for child in decided:
-            if parent and _is_cancelled_with(tables, child, parent):
+            if _is_being_cancelled(tables, child):
                 enter(tables, child, DELETED, WITH_BATCH)
             else:
                 _decide(tables, child, parent_id, state)
@@ -92,12 +91,10 @@ def _decided(tables: Tables, parent_id: str, parent_state: str, limit: int) -> l
     return list(islice(decided, limit))
 
 
-def _is_cancelled_with(tables: Tables, child: Job, parent: Job) -> bool:
-    """Return whether the batch of both jobs is being cancelled. A large batch needs several
-    commands, and one of them must not start a job that the next one would cancel."""
-    if not tables.at_level.cancels_whole_batches or child.spec.batch_id != parent.spec.batch_id:
-        return False
-    return parent.state == DELETED and parent.current is not None and parent.current.reason == WITH_BATCH
+def _is_being_cancelled(tables: Tables, child: Job) -> bool:
+    """Return whether a continuation has waited since before a cancel of its batch began. A large
+    batch needs several commands, and one of them must not start a job that the next one would cancel."""
+    return child.order <= tables.batches.cancels.get(child.spec.batch_id, 0)
 
 
 def _decide(tables: Tables, child: Job, parent_id: str, parent_state: str) -> None:

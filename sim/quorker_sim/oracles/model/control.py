@@ -22,9 +22,11 @@ def cancel_batch(
     there = [position for position, job in enumerate(batch.members) if state.jobs.get(job.id) is job]
     chunk = [position for position in there if position >= first][: state.chunk_size]
     going_on = [job for position in chunk if (job := batch.members[position]).state not in ENDED]
+    if state.level >= 10 and not after and len(chunk) == state.chunk_size:
+        for job in batch.members:
+            job.is_being_cancelled = True
     for job in going_on:
         _delete_job(state, job)
-        job.deleted_with_batch = state.level >= 10
     if len(chunk) < state.chunk_size:
         return len(going_on), None
     batch.cuts[cursor or 0] = chunk[-1]

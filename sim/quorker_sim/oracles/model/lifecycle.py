@@ -33,7 +33,7 @@ def set_state(
     was = job.state
     outcome = job.outcome
     job.had_succeeded = keeps_success
-    job.deleted_with_batch = False
+    job.is_being_cancelled = False
     job.former_due = (0, 0) if job.has_extra_transition else (job.due_wt, job.due_lt)
     job.former_start_by = 0
     job.deleted_with_parent = False
@@ -145,13 +145,11 @@ def resolve(state: ModelState, budget: int) -> int:
     spent = 0
     while state.unresolved and spent < budget:
         parent_id = state.unresolved[0]
-        parent = state.jobs.get(parent_id)
         state_name = state.outcome_of(parent_id) or ""
         decided = [child for child in state.children(parent_id) if is_decided(child, state_name)]
         for child in decided[: budget - spent]:
-            if parent and parent.deleted_with_batch and parent.spec.batch_id == child.spec.batch_id:
+            if child.is_being_cancelled:
                 enter(state, child, "Deleted")
-                child.deleted_with_batch = True
             else:
                 decide(state, child, state_name)
         spent += min(len(decided), budget - spent)

@@ -3,8 +3,10 @@
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
+from tests.support.store_and_model import RestartingPair
 
 JOB = c.NewJob("job")
 CALLBACKS = (c.NewJob("then", queue="idle"), c.NewJob("repair", queue="idle", on="failure"))
@@ -70,6 +72,35 @@ def test_first_command_of_a_cancel_starts_only_continuations_outside_of_the_batc
     lone.do(c.CancelBatch(batch_id))
     lone.maintain()
     assert (lone.state(last), lone.state(outside)) == (state, "Enqueued")
+
+
+@pytest.mark.parametrize("through", ["job", "batch"])
+def test_cancel_starts_no_member_that_waits_for_another_through_an_outsider(through):
+    pair = RestartingPair()
+    pair.lt = 1
+    pair.set_limits(piece=1)
+    batch_id, (first,), _ = pair.do(c.EnqueueBatch("import", (JOB,)))
+    other_id, (outsider,), _ = pair.do(c.EnqueueBatch("other", (JOB._replace(parent_id=first),)))
+    parent_id = outsider if through == "job" else BATCH_REFERENCE + other_id
+    (last,) = pair.jobs(1, batch_id=batch_id, parent_id=parent_id, on="any")
+    pair.do(c.CancelBatch(batch_id))
+    while pair.store.unresolved:
+        pair.do(c.Maintain(60_000))
+    assert [pair.store.jobs[each].state for each in (outsider, last)] == ["Deleted", "Deleted"]
+
+
+def test_member_that_is_restored_after_an_interrupted_cancel_starts():
+    pair = RestartingPair()
+    pair.lt = 1
+    pair.set_limits(piece=1)
+    (parent,) = pair.jobs(1)
+    members = (JOB._replace(parent_id=parent, on="any"), JOB)
+    batch_id, (waiting, _), _ = pair.do(c.EnqueueBatch("import", members))
+    pair.do(c.CancelBatch(batch_id))
+    pair.do(c.RestoreJob(waiting))
+    assert pair.store.jobs[waiting].state == "Awaiting"
+    pair.do(c.DeleteJob(parent))
+    assert pair.store.jobs[waiting].state == "Enqueued"
 
 
 @pytest.mark.parametrize(("level", "states"), [(9, ["Deleted", "Enqueued"]), (10, ["Enqueued", "Deleted"])])

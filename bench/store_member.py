@@ -106,13 +106,11 @@ class Bench:
 
     def _status(self) -> dict[str, Any]:
         replica = self.node.replica
-        snapshots = self.node.disk.snapshots
         return {
             "leader": replica.raft.leader,
             "is_ready": replica.store.level == NEWEST and replica.raft.rejoining is None,
             "jobs": len(replica.store.jobs),
             "lag": replica.raft.last_index - replica.store_index,
-            "snapshot_mib": snapshots[-1].size / 2**20 if snapshots else 0,  # none while it rejoins
             "rss_mib": psutil.Process().memory_info().rss / 2**20,
         }
 
@@ -163,7 +161,8 @@ class Bench:
         await self._wait_saved()
         seconds = time.perf_counter() - start
         await self._wait_freed()
-        return {"seconds": seconds, "mib": self._status()["snapshot_mib"], **self.sampler.take()}
+        size = self.node.disk.snapshots[-1].size
+        return {"seconds": seconds, "mib": size / 2**20, **self.sampler.take()}
 
 
 async def main() -> None:

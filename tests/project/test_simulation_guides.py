@@ -25,7 +25,7 @@ GUIDES = (
     "simulate/workloads.md",
 )
 PREPARED_GUIDES = (
-    ("../README.md", "Find the races of a web application"),
+    ("../README.md", "Simulate your own code"),
     ("simulate/bugs-found.md", "A cancelled command answers the next caller"),  # campaign `published-bugs`
     ("simulate/bugs-found.md", "A gallery of textbook bugs"),  # test_bug_gallery.py
     ("simulate/databases.md", ""),
@@ -163,5 +163,5 @@ def test_lost_update_of_django_jobs_on_sqlite_is_found_and_its_fix_passes(tmp_pa
 @needs_postgres
 def test_guide_to_races_and_its_part_of_the_readme_run_as_printed(tmp_path, tmp_path_factory):
     (tmp_path / "shop.py").write_text(blocks_of("simulate/races.md")[0].text)
-    run_guide("../README.md", tmp_path, "Find the races of a web application")
+    run_guide("../README.md", tmp_path, "Simulate your own code")
     run_guide("simulate/races.md", tmp_path_factory.mktemp("guide"))

@@ -93,7 +93,7 @@ def _decided(tables: Tables, parent_id: str, parent_state: str, limit: int) -> l
 
 def _is_being_cancelled(tables: Tables, child: Job) -> bool:
     """Return whether a continuation has waited since before a cancel of its batch began. A large
-    batch needs several commands, and one of them must not start a job that the next one would cancel."""
+    batch needs several commands, and none may start a job that a later one would cancel."""
     return child.order <= tables.batches.cancels.get(child.spec.batch_id, 0)
 
 

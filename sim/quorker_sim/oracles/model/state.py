@@ -66,8 +66,8 @@ class ModelJob:
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
-    # From level 10 on: it was deleted after its success, or has kept its state since a cancel of its
-    # batch began.
+    # From level 10 on: it was deleted after its success, or has kept its state since a cancel of
+    # its batch began.
     had_succeeded: bool = False
     is_being_cancelled: bool = False
     # From level 9 on: whether the store has noted that the storage API created the job, the last

@@ -1,11 +1,10 @@
 """One entry dispatches a bounded number of jobs, and a grant costs no more in a large store."""
 
-import sys
-
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
+from tests.support.documented_limits import counted_calls
 from tests.support.lone_store import LoneStore
 
 pytestmark = pytest.mark.slow
@@ -72,15 +71,9 @@ def test_fetch_drops_a_limited_number_of_queue_entries_whose_jobs_are_gone(fetch
 
 
 def calls_to_enqueue(lone, jobs):
-    """Return the number of Python and C calls of an entry that enqueues and dispatches the jobs."""
-    events = []
-    former = sys.getprofile()
-    sys.setprofile(lambda _, event, __: events.append(event))
-    try:
+    with counted_calls() as calls:
         lone.enqueue(*jobs)
-    finally:
-        sys.setprofile(former)
-    return events.count("call") + events.count("c_call")
+    return calls.total()
 
 
 def test_grant_costs_the_same_with_few_and_with_many_queues():

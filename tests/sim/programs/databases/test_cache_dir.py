@@ -170,6 +170,10 @@ class TestWithServer:
         with ZipFile(*Path("cache").glob("*.zip")) as archive:
             assert SECRET.encode() not in archive.read(copies.MANIFEST)
 
+    def test_reason_names_the_folder_of_a_new_file(self, reason):
+        write("migrations/second.py")
+        assert reason().endswith("is prepared anew, because of a change in the folder migrations\n")
+
     def test_arguments_count(self, reason):
         assert "`setup`" in reason("MODE=1 migrate.py")
         assert "`sql`, `user`, `extensions`" in reason(sql="SELECT", user="ann", extensions=["citext"])

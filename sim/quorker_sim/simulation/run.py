@@ -55,7 +55,7 @@ def unreliable_words(seed: int, difference: str) -> str:
 class Source(Protocol):
     """Describes the `Simulation` that has made a run."""
 
-    code: SimulatedCode
+    subject: SimulatedCode
 
     @property
     def reference(self) -> str: ...
@@ -155,7 +155,7 @@ class SimulationRun(Pictures):
             self.require_tested()
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
-        outline = self._simulation.code.outline(self.story, self._remedy_below())
+        outline = self._simulation.subject.outline(self.story, self._remedy_below())
         story = "\n".join([outline, *consequences_in(self.case, self.violation), *unreliable])
         heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
         self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
@@ -224,7 +224,7 @@ class SimulationRun(Pictures):
                 runs_max=runs,
                 reseeds=1,
                 report=self.report if self.is_repeated and not self.difference else None,
-                is_allowed=partial(self._simulation.code.may_shrink, case),
+                is_allowed=partial(self._simulation.subject.may_shrink, case),
                 is_stopped=is_stopped,
             )
             smallest = found.case
@@ -265,7 +265,7 @@ class SimulationRun(Pictures):
         remedy = "call outline(full=True)"
         if saved_as is not None:
             remedy = f"run: {file_line(saved_as)} --full"
-        return self._simulation.code.outline(self.story, remedy)
+        return self._simulation.subject.outline(self.story, remedy)
 
     def tell(self) -> str:
         """Return the outline of the run, what its clients experienced, and the verdict."""

@@ -124,7 +124,7 @@ class Simulation:
         allow_real: RealThings = (),
     ) -> None:
         expected = expected_classes(expected_errors)
-        self.code = _code_of(target).declaring(expected, AllowedReal.read(allow_real))
+        self.subject = _code_of(target).declaring(expected, AllowedReal.read(allow_real))
         if type(members) is not int or not 1 <= members <= NODES_MAX:
             raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
         for name, names in (("faults", faults), ("sometimes", sometimes)):
@@ -179,28 +179,28 @@ class Simulation:
         steps of a request. One such run serves 50 consecutive seeds. If a request has many steps,
         consecutive seeds spread their faults over all of them, and last as long as that takes.
         """
-        return self.code.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
+        return self.subject.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
 
     def _drawn(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> UsersCase:
         case = self._with_faults(seed, faults, members)
-        if not self.code.steps:
+        if not self.subject.steps:
             return case
         if faults not in self._sweeps:
             survey = partial(self._survey, faults)
-            self._sweeps[faults] = Sweeps(self.code, faults, self._workloads(), survey)
+            self._sweeps[faults] = Sweeps(self.subject, faults, self._workloads(), survey)
         return self._sweeps[faults].aimed(case, may_last_longer=not self._duration_ns)
 
     def _survey(self, faults: tuple[FaultKind, ...] | None, seed: int) -> Survey:
         """Run the requests of a seed without faults. This run is no part of a search."""
         case = self._with_requests(seed, self._members, is_gentle=True)
         requests = tuple(step for step in case.subject.custom if step.name in self._workloads())
-        case = self.code.undisturbed(with_custom(case, requests))
+        case = self.subject.undisturbed(with_custom(case, requests))
         with without_breakpoints():
-            report, cluster = self._run(with_probes(case, self.code.steps, faults), Trace())
+            report, cluster = self._run(with_probes(case, self.subject.steps, faults), Trace())
         return Survey(cluster, report.setup_ns)
 
     def _with_requests(self, seed: int, members: int, *, is_gentle: bool) -> UsersCase:
-        case = self.code.case(seed, members)
+        case = self.subject.case(seed, members)
         case = replace(
             stretched(case, self._duration_ns or case.chaos_ns), calm_ns=max(case.calm_ns, self._wait_ns)
         )
@@ -208,17 +208,17 @@ class Simulation:
         return with_reference(with_custom(case, steps), self.reference)
 
     def _with_faults(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> UsersCase:
-        is_gentle = faults is None and self.code.is_gentle(seed)
+        is_gentle = faults is None and self.subject.is_gentle(seed)
         case = self._with_requests(seed, members, is_gentle=is_gentle)
         if is_gentle:
-            case = self.code.gentle(case)
+            case = self.subject.gentle(case)
             return as_it_happens(within_duration(with_long_faults(case)) if self._duration_ns else case)
-        case = self.code.with_faults(case, faults)
+        case = self.subject.with_faults(case, faults)
         if self._duration_ns:
             case = with_long_faults(case)
-        elif self.code.has_outages and faults is None:
+        elif self.subject.has_outages and faults is None:
             case = with_outage(case)
-        return as_it_happens(self.code.intensified(case, faults, self._duration_ns))
+        return as_it_happens(self.subject.intensified(case, faults, self._duration_ns))
 
     def _case_like(self, saved: UsersCase, seed: int) -> UsersCase:
         """Return a case with the requests of a seed, and the kinds of faults of a saved case. Those
@@ -226,17 +226,17 @@ class Simulation:
         kinds = tuple(dict.fromkeys(fault.kind for fault in saved.plan))
         case = self._drawn(seed, kinds, saved.subject.first_nodes)
         alike = replace(case, network=saved.network, clocks=saved.clocks, traps=saved.traps)
-        return self.code.sparing(alike if is_meaningful(alike) else case)
+        return self.subject.sparing(alike if is_meaningful(alike) else case)
 
     def cases(self) -> SearchStrategy[UsersCase]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
-        kinds = self.code.faults if self._faults is None else self._faults
+        kinds = self.subject.faults if self._faults is None else self._faults
         return custom_cases(
             self.case(0),
             self._counts(),
             tuple(kinds),
-            has_steps=bool(self.code.steps),
-        ).map(self.code.sparing)
+            has_steps=bool(self.subject.steps),
+        ).map(self.subject.sparing)
 
     def _counts(self) -> dict[str, int]:
         """Return, by name, how often a case may run each workload and each custom fault at most."""
@@ -258,7 +258,7 @@ class Simulation:
             draw = Stream(case.seed, "custom", name)
             count = draw.between(most // 2, most)
             if issubclass(_class_of(self._parts[name]), Workload):
-                count = self.code.gentle_requests(case.seed, most) if is_gentle else count or most
+                count = self.subject.gentle_requests(case.seed, most) if is_gentle else count or most
             for _ in range(count):
                 at_ns = draw.between(first_ms, case.chaos_ns // MS - 1) * MS
                 yield CustomStep(at_ns, name, draw.between(1, case.subject.clients), draw.below(DRAW_MAX))
@@ -406,14 +406,14 @@ class Simulation:
         return self._run(case.of(UsersSimulation), trace)[0]
 
     def _run(self, case: UsersCase, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
-        self.code.check(case)
+        self.subject.check(case)
         with self_checks.switched(on=True):
             expect_subject(ref(self))
-            self.code.prepare(case)
+            self.subject.prepare(case)
             with watched(case.seed, trace):
-                report, cluster = self.code.run(self.code.sparing(case), trace, self._parts)
+                report, cluster = self.subject.run(self.subject.sparing(case), trace, self._parts)
         evidence = cluster.evidence
-        if self.code.sparing(case) != case:
+        if self.subject.sparing(case) != case:
             evidence.orders.expect(
                 "this case has faults or wrong clocks for a spared host, so they were moved or left out: "
                 "name another host, or take it out of `spared`"
@@ -438,7 +438,7 @@ class Simulation:
     def _result_of(
         self, run: SimulationRun, evidence: Evidence, *, repeats: bool, is_suspect: bool = False
     ) -> Result:
-        may_repeat = self.code.is_repeated or self.requires_determinism or is_suspect
+        may_repeat = self.subject.is_repeated or self.requires_determinism or is_suspect
         if may_repeat and (repeats or run.violation is not None):
             judged = run.repeated()
             run = judged if self.requires_determinism else run
@@ -510,7 +510,7 @@ class Simulation:
         SeedRuns(self, search, replace(budget, seeds=chain(needed, seeds)), simulation_at).run()
         if goes_on and search.runs:
             self._go_on(search, budget.is_stopped)
-        search.conclude(self.code.blind_spots(self._faults), 0 if budget.is_stopped() else len(needed))
+        search.conclude(self.subject.blind_spots(self._faults), 0 if budget.is_stopped() else len(needed))
 
     def _go_on(self, search: Search, is_stopped: Callable[[], bool] = lambda: False) -> None:
         """Run further seeds while a short search lacks something that chance may have withheld.
@@ -521,7 +521,7 @@ class Simulation:
         while (seed := search.further_seed()) is not None and not is_stopped():
             search.add(self.judge(self.case(seed), repeats=False))
         if search.failure is None and not (search.has_plain_run or is_stopped()):
-            run, evidence = self._observe(self.code.sparing(self._drawn(0, None, self._members)))
+            run, evidence = self._observe(self.subject.sparing(self._drawn(0, None, self._members)))
             if run.violation is not None:
                 search.add(self._result_of(run, evidence, repeats=False))
 
@@ -626,7 +626,7 @@ class Simulation:
             return search
         has_trapped = "crash at a step" in search.struck
         if seeds is None:
-            seeds = self.code.regression_seeds if with_bug is None else 0
+            seeds = self.subject.regression_seeds if with_bug is None else 0
         if seeds:
             self._search_like(self._own(saved.case), seeds, search)
         elif with_bug is None:

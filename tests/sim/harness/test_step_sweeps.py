@@ -102,7 +102,7 @@ def test_duration_of_the_user_stays():
 @pytest.mark.parametrize("first", [0, 7_000])
 def test_default_search_holds_each_message_of_a_long_request(first):
     simulation = chatting(30)
-    seeds = (seed for seed in range(first + FIRST_AIMED, first + 100) if simulation.code.swept_kind(seed))
+    seeds = (seed for seed in range(first + FIRST_AIMED, first + 100) if simulation.subject.swept_kind(seed))
     plans = (simulation.case(seed).plan for seed in seeds)
     held = {fault.nth for plan in plans for fault in plan if is_plain_hold(fault)}
     assert held == {*range(1, 61)}

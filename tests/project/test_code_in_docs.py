@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -88,15 +87,6 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
     assert re.search(r"^members  1, 2, 3: 3 vote, \d may fail$", out, re.MULTILINE), out
     results = re.findall(r"^[0-9A-Z]{13}  succeeded: 'welcome, user (\d+)'$", out, re.MULTILINE)
     assert results == ["42", "43"]
-
-
-def test_code_of_the_simulation_page_runs() -> None:
-    """The comments in the code show what the calls return."""
-    text = blocks(ROOT / "docs/internals/testing.md", "python")[-1]
-    names: dict[str, Any] = {}
-    exec(text, names)  # noqa: S102  # the code comes from our own docs
-    assert repr(names["r"].at("430ms").leader) in text
-    assert names["r"].sometimes.items() >= {"fault isolate": 1, "truncated several": 1}.items()
 
 
 def test_planted_bug_of_the_simulation_page_is_found() -> None:

@@ -42,7 +42,6 @@ RUN_ELSEWHERE = {
     "frameworks/fastapi-flask.md",
     "frameworks/outbox.md",
     "internals/extend-the-simulator.md",
-    "internals/testing.md",
     "simulate/bugs-found.md",  # by the campaign `published-bugs`, which installs its library
     "simulate/databases.md",
     "simulate/job-server.md",  # by test_job_server.py

@@ -55,7 +55,8 @@ def _user_frames(error: BaseException) -> TracebackType | None:
     frames = error.__traceback__
     is_importing = False
     while frames is not None:
-        module = str(frames.tb_frame.f_globals.get("__name__"))
+        # The frame that Python adds for a failed lazy import has no module.
+        module = frames.tb_frame.f_globals.get("__name__", "importlib")
         function = frames.tb_frame.f_code.co_name
         is_importing = is_importing or function == "<module>"
         is_users = module.partition(".")[0] not in _NOT_OF_USERS

@@ -94,6 +94,18 @@ def test_own_later_run_is_refused_if_a_filter_gives_the_key(app, quorker):
         poll.enqueue().result()
 
 
+def test_side_effect_without_its_delay_is_absorbed_as_the_refusal_advises(app, quorker):
+    def on_save():
+        return push.using(delay=0 if current_job.get() else 30).enqueue()
+
+    @app.task(unique="push")
+    def push():
+        on_save()
+
+    job = on_save()
+    assert (quorker.run(hours=1), job.state()) == (1, "Succeeded")
+
+
 def test_call_that_only_a_filter_delays_stays_a_duplicate_with_a_warning(app, quorker, caplog):
     @app.task(unique="index", filters=[Changing(delay=1)])
     def index():

@@ -128,6 +128,15 @@ def test_annotated_subclass_never_arrives_with_other_attributes(place, whole, ch
     as_argument(*in_dataclass(tuple[base, str], (base(changed), "USD")))
 
 
+@pytest.mark.parametrize("value", [Money(5, "JPY"), Page([1], 50)])
+@pytest.mark.parametrize("place", [lambda hint, value: (value, hint), in_dataclass])
+def test_subclass_without_an_annotation_never_loses_its_attributes(place, value):
+    with pytest.raises(BadPayload, match="arrives without its attributes"):
+        as_argument(*place(Any, value))
+    with pytest.raises(ResultNotStored, match="arrives without its attributes"):
+        as_result(*place(Any, [value]))
+
+
 @dataclasses.dataclass
 class Output(dict):
     """Has its fields as items too, like the outputs of Hugging Face's models."""

@@ -13,12 +13,14 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.history.failures import PROLONGED_MS, is_awaited_failed_batch
 from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.kernel.transitions import enter
 from quorker_core.jobs.operators.control import cancel_all
 from quorker_core.jobs.options.continuations import delete_waiting
 from quorker_core.jobs.options.enqueue import check_targets, make_jobs, parent_of
 from quorker_core.jobs.options.key_scopes import KeyMap, key_name
 from quorker_core.jobs.options.unique_keys import holders_of
-from quorker_core.jobs.records.lifecycle import WITH_BATCH
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import DELETED, WITH_BATCH
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
@@ -103,8 +105,28 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     cursor = page[-1][0] if len(page) == limit else None
     if tables.at_level.cancels_whole_batches and not command.after and cursor is not None:
         tables.batches.cancels[command.batch_id] = tables.order
-    cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], WITH_BATCH)
-    return done((cancelled, cursor))
+    jobs = [tables.jobs[job_id] for _, job_id in page]
+    ahead = _deleted_since_cancel(tables, command.batch_id, jobs) if command.after else 0
+    return done((ahead + cancel_all(tables, jobs, WITH_BATCH), cursor))
+
+
+def _deleted_since_cancel(tables: Tables, batch_id: str, jobs: list[Job]) -> int:
+    """Count the jobs that the earlier commands of a cancel have deleted ahead of their turn, such
+    as the continuations of their jobs."""
+    began = tables.batches.cancels.get(batch_id)
+    return sum(job.outcome == DELETED and job.order > began for job in jobs) if began else 0
+
+
+def cancel_instead_of_start(tables: Tables, job: Job) -> bool:
+    """Delete a job that was just taken from its queue if its batch is being cancelled, and return
+    whether it was. Otherwise each command of the cancel would free the job's ordered key or limit
+    for a job that the next command deletes."""
+    if not tables.batches.is_cancelling(job) or tables.steps.has_started(job.id):
+        return False
+    tables.next_token()  # A log entry has a limited number of tokens, which bounds its work.
+    tables.queues.remove_job(job)
+    enter(tables, job, DELETED, WITH_BATCH)
+    return True
 
 
 def evict_batches(tables: Tables, limit: int) -> int:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from quorker_core import self_checks
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_core.jobs.records.ordered import OrderedIds, Timers
 from quorker_core.jobs.records.table import FrozenRows, RowReaders, Table, require
@@ -105,6 +106,11 @@ class Batches(dict[str, JobBatch], Table):
         self.by_creation.remove(batch.created)
         self._bytes -= BATCH_BYTES + len(batch.name)
         self.expiry.move(batch.id, batch.expires_lt, 0)
+
+    def is_cancelling(self, job: Job) -> bool:
+        """Return whether a job has kept its state since a cancel of its batch began. No command of
+        that cancel may start a job that a later one would delete."""
+        return job.order <= self.cancels.get(job.spec.batch_id, 0)
 
     def next_expiry(self) -> int | None:
         return self.expiry.earliest()

@@ -65,7 +65,7 @@ def resolve(tables: Tables, budget: int) -> int:
         state = tables.outcome_of_parent(parent_id) or ""
         decided = _decided(tables, parent_id, state, budget - spent)
         for child in decided:
-            if _is_being_cancelled(tables, child):
+            if tables.batches.is_cancelling(child):
                 enter(tables, child, DELETED, WITH_BATCH)
             else:
                 _decide(tables, child, parent_id, state)
@@ -89,12 +89,6 @@ def _decided(tables: Tables, parent_id: str, parent_state: str, limit: int) -> l
         if is_met(child.spec.on, parent_state) or is_hopeless(child.spec.on, parent_state)
     )
     return list(islice(decided, limit))
-
-
-def _is_being_cancelled(tables: Tables, child: Job) -> bool:
-    """Return whether a continuation has waited since before a cancel of its batch began. A large
-    batch needs several commands, and none may start a job that a later one would cancel."""
-    return child.order <= tables.batches.cancels.get(child.spec.batch_id, 0)
 
 
 def _decide(tables: Tables, child: Job, parent_id: str, parent_state: str) -> None:

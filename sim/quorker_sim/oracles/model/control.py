@@ -23,14 +23,19 @@ def cancel_batch(
     chunk = [position for position in there if position >= first][: state.chunk_size]
     going_on = [job for position in chunk if (job := batch.members[position]).state not in ENDED]
     if state.level >= 10 and not after and len(chunk) == state.chunk_size:
+        batch.cancel_began = state.change()
         for job in batch.members:
             job.is_being_cancelled = True
+    count = len(going_on)
+    if after and batch.cancel_began:
+        gone = (job for position in chunk if (job := batch.members[position]).outcome == "Deleted")
+        count += sum(job.entered > batch.cancel_began for job in gone)
     for job in going_on:
         _delete_job(state, job)
     if len(chunk) < state.chunk_size:
-        return len(going_on), None
+        return count, None
     batch.cuts[cursor or 0] = chunk[-1]
-    return len(going_on), cursor or 0
+    return count, cursor or 0
 
 
 def _moved(

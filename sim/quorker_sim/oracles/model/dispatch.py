@@ -5,8 +5,8 @@ from collections.abc import Container, Iterator
 
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_sim.oracles.model.lifecycle import (
+    ends_instead_of_starting,
     enter,
-    expire_if_late,
     remove_from_queues,
     resolve,
     schedule_in,
@@ -108,7 +108,7 @@ def take_next(state: ModelState, queue: str) -> ModelJob | None:
         job = state.jobs.get(entry[2])
         if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
             continue
-        if not expire_if_late(state, job):
+        if not ends_instead_of_starting(state, job):
             job.taken_from = queue
             return job
     return None

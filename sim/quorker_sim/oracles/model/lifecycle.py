@@ -114,6 +114,18 @@ def expire_if_late(state: ModelState, job: ModelJob) -> bool:
     return True
 
 
+def ends_instead_of_starting(state: ModelState, job: ModelJob) -> bool:
+    """Delete a job that was taken from its queue if it is too late, or if it has start options and
+    its batch is being cancelled."""
+    if expire_if_late(state, job):
+        return True
+    if not job.is_being_cancelled or job.spec.start is None:
+        return False
+    remove_from_queues(state, job.id)
+    enter(state, job, "Deleted")
+    return True
+
+
 def add_to_queue(state: ModelState, job: ModelJob, *, head: bool = False, queue: str = "") -> None:
     add_queue_entry(state, queue or job.last_queue or job.spec.queue, job.spec.priority, job.id, head=head)
 

@@ -160,6 +160,7 @@ class ModelBatch:
     expires: int = 0
     cuts: dict[int, int] = field(default_factory=dict[int, int])
     has_failed: bool = False
+    cancel_began: int = 0  # the change at which its last cancel of several commands began
 
     @property
     def reference(self) -> str:

@@ -16,7 +16,7 @@ from quorker_sim.oracles.model.leases import expire_lock, pass_on, pop_fetched, 
 from quorker_sim.oracles.model.lifecycle import (
     add_queue_entry,
     add_transition,
-    expire_if_late,
+    ends_instead_of_starting,
     holds_its_key,
     retention,
     set_state,
@@ -115,7 +115,7 @@ def _fetch_next(state: ModelState, op: c.FetchNext) -> object:
     for name in [name for name in op.queues if name not in state.paused]:
         while (entry := take_entry(state, name)) is not None:
             job = state.jobs.get(entry[2])
-            if job is not None and not expire_if_late(state, job):
+            if job is not None and not ends_instead_of_starting(state, job):
                 return job.id, name, _lend(state, job, name)
     return None
 

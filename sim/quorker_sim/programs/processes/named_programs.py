@@ -27,7 +27,7 @@ from quorker_sim.programs.processes.memory import OWN_MAIN
 from quorker_sim.programs.processes.process import current, here
 from quorker_sim.stack_engine.threads import in_loop
 
-Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path] | Service"
+type Program = Callable[[], object] | str | Path | Sequence[str | Path] | Service
 Main: TypeAlias = "Callable[[], object] | SeveralPrograms | Service"
 IN_BACKGROUND: Final = re.compile(r"\s+&\s*\Z")
 VARIABLE: Final = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)

@@ -5,9 +5,10 @@ from collections.abc import Callable, Generator, Iterable
 from dataclasses import replace
 from typing import Final
 
+from quorker_core.jobs.batches.table import Batches
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.operators import control, effects
-from quorker_core.jobs.options import continuations, enqueue
+from quorker_core.jobs.options import enqueue
 from quorker_core.jobs.steps import children
 from quorker_core.jobs.tables import Tables
 from quorker_sim.cases.case import Case
@@ -63,7 +64,7 @@ PROMISES: Final = (
     bug("deletes-start-selected-jobs", "A bulk delete takes the oldest jobs first, which starts selected continuations.",
         instead("quorker.admin.bulk", "delete_rounds", _in_one_round), oracles=(NOT_STARTED,), case=linked_jobs),
     bug("batch-cancels-start-their-jobs", "One command of a batch's cancel starts a job that the next one cancels.",
-        instead(continuations, "_is_being_cancelled", always(answer=False)), oracles=(NOT_STARTED,), case=linked_jobs),
+        instead(Batches, "is_cancelling", always(answer=False)), oracles=(NOT_STARTED,), case=linked_jobs),
     bug("batch-previews-are-empty", "The preview of a batch's cancel names no job outside of the batch.",
         around("quorker.admin.side_effects", "preview_batch", _without_side_effects), oracles=(AS_PREVIEWED,), case=linked_jobs),
     bug("previews-omit-needed-results", "A preview does not say that a waiting job needs the result of a deleted one.",

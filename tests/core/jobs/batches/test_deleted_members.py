@@ -89,6 +89,35 @@ def test_cancel_starts_no_member_that_waits_for_another_through_an_outsider(thro
     assert [pair.store.jobs[each].state for each in (outsider, last)] == ["Deleted", "Deleted"]
 
 
+def cancelled_count(pair, batch_id):
+    total = after = 0
+    while after is not None:
+        count, after = pair.do(c.CancelBatch(batch_id, after))
+        total += count
+    return total
+
+
+def test_cancel_does_not_free_an_ordered_key_for_a_later_member():
+    pair = RestartingPair()
+    pair.lt = 1
+    pair.set_limits(piece=2)
+    pair.worker(1)
+    booking = JOB._replace(start=c.StartOptions("account", ordered="hold"))
+    batch_id, (_, *waiting), _ = pair.do(c.EnqueueBatch("bookings", (booking,) * 5))
+    assert cancelled_count(pair, batch_id) == 5
+    assert [pair.store.jobs[each].deliveries for each in waiting] == [0] * 4
+
+
+@pytest.mark.parametrize("on", ["success", "any"])
+def test_cancel_counts_the_continuations_that_it_deletes_ahead_of_their_command(on):
+    pair = RestartingPair()
+    pair.lt = 1
+    pair.set_limits(piece=2)
+    chain = (JOB, *(JOB._replace(parent_id=f"#{at}", on=on) for at in range(6)))
+    batch_id, _, _ = pair.do(c.EnqueueBatch("import", chain))
+    assert cancelled_count(pair, batch_id) == 7
+
+
 def test_member_that_is_restored_after_an_interrupted_cancel_starts():
     pair = RestartingPair()
     pair.lt = 1

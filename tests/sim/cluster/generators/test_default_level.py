@@ -9,7 +9,7 @@ import pytest
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import Case
 from quorker_sim.cluster.cases.knobs import JobsKnobs
-from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore, WithClients
 from quorker_sim.cluster.cases.variants import at_level
 from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.cluster.files.codec import to_table
@@ -42,8 +42,8 @@ def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_leve
 
 
 def test_shipped_scenarios_run_the_newest_level():
-    cases = [load(path).case for path in shipped()]
-    assert {case.subject.jobs.supports for case in cases if case.subject.jobs} == {NEWEST}
+    subjects = [load(path).case.subject for path in shipped()]
+    assert {each.jobs.supports for each in subjects if isinstance(each, WithClients)} == {NEWEST}
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -192,15 +192,22 @@ def _is_released(before: Job, after: Job) -> bool:
     )
 
 
+def _awaits_its_turn(job: Job) -> bool:
+    """Return whether a job that has never run is enqueued with an option such as an ordered key."""
+    return job.state == ENQUEUED and job.spec.start is not None and not job.deliveries
+
+
 def _check_selected(trial: TrialStore, change: _Change, before: dict[str, Job], undoing: set[str]) -> None:
     selected = [each for each in change.selected if each not in change.preview.refused]
     strangers = sorted(change.preview.refused.difference(change.selected))
     problem = f"the preview of {change.words} counts {listed(strangers)} among the selected jobs"
     _require(not strangers, AS_PREVIEWED, problem, strangers)
     started = {each for each in selected if _is_released(before[each], trial.store.jobs[each])}
-    if not change.batch_id:  # Workers can take the enqueued jobs of a batch until the last command.
-        # A cancelled durable job runs once more, to undo its steps.
-        started |= {grant.job_id for grant in trial.grants if not (grant.steps and grant.steps.closing)}
+    # A cancelled durable job runs once more, to undo its steps.
+    granted = {grant.job_id for grant in trial.grants if not (grant.steps and grant.steps.closing)}
+    if change.batch_id:  # Workers can take its other enqueued jobs until the last command.
+        granted = {each for each in granted.intersection(before) if _awaits_its_turn(before[each])}
+    started |= granted
     if not change.batch_id or trial.store.level >= BATCHES_FROM_LEVEL:
         wrong = sorted(started.intersection(selected))
         _require(not wrong, NOT_STARTED, f"{change.words} starts {listed(wrong)}", wrong)

@@ -117,3 +117,15 @@ def test_error_of_a_start_hook_keeps_its_traceback(write_shop, error, use, code)
     ran = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == code
     assert ran.stderr.count('bad_shop.py", line 8, in open_database') == 1
+
+
+def test_missing_extra_of_a_lazy_import_prints_only_its_remedy(tmp_path):
+    program = (
+        "import sys; sys.modules['prometheus_client'] = None; from quorker.cli import main; sys.exit(main())"
+    )
+    words = ["node", "--data", tmp_path, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
+    done = subprocess.run(
+        [sys.executable, "-c", program, *words], capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1), done.stderr
+    assert "pip install 'quorker[metrics]'" in done.stderr

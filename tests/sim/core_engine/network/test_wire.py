@@ -103,6 +103,7 @@ def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all_of
 
     kernel = SimKernel()
     network = Network(kernel, 1, NetworkKnobs(wire_bytes=True), deliver)
+    network.codec_of = Wire
     for name, item in enumerate(SAID[:3]):
         network.send(1, 2, name, item)
     network.reset([(1, 2)])

@@ -284,5 +284,5 @@ def test_checks_detect_names_that_do_not_exist(find, text):
 def test_annotations_of_each_public_class_can_be_evaluated(module):
     """Editors and `help` read the signatures."""
     for each in filter(inspect.isclass, (getattr(module, name) for name in module.__all__)):
-        for method in filter(inspect.isfunction, vars(each).values()):
+        for method in filter(inspect.isfunction, [*vars(each).values()]):
             assert inspect.signature(method) is not None

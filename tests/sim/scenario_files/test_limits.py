@@ -62,6 +62,7 @@ def with_knob(section: str, name: str, value: int) -> Case:
     if name == "outlive_ppm":
         hosts = Path(__file__).parents[1] / "harness/test_step_faults.py"
         case = simulation_at(f"{hosts}:counting").case(2)
+        return replace(case, network=replace(case.network, outlive_ppm=value))
     beside = {
         "election_ms": {"heartbeat_ms": 1},
         "heartbeat_ms": {"election_ms": 2 * value},

@@ -10,15 +10,18 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from quorker_sim.cases.case import Case
-from quorker_sim.cases.report import RunReport
-from quorker_sim.cluster.cases.oracle_names import ORACLES
-from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.scenario import Scenario
-from quorker_sim.search.interpreter import Interpreter, ask
-from quorker_sim.verification.mutants.catalogue import MUTANTS
-from quorker_sim.verification.mutants.mutant import Mutant, planted
-from quorker_sim.world.violation import Violation, plain_name
+from quorker_core.optional import installed_by
+
+with installed_by("quorker[sim]"):
+    from quorker_sim.cases.case import Case
+    from quorker_sim.cases.report import RunReport
+    from quorker_sim.cluster.cases.oracle_names import ORACLES
+    from quorker_sim.runner.any_case import run_case
+    from quorker_sim.scenario_files.scenario import Scenario
+    from quorker_sim.search.interpreter import Interpreter, ask
+    from quorker_sim.verification.mutants.catalogue import MUTANTS
+    from quorker_sim.verification.mutants.mutant import Mutant, planted
+    from quorker_sim.world.violation import Violation, plain_name
 
 
 class HuntResult(StrEnum):

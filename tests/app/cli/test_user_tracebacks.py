@@ -123,7 +123,7 @@ def test_missing_extra_of_a_lazy_import_prints_only_its_remedy(tmp_path):
     program = (
         "import sys; sys.modules['prometheus_client'] = None; from quorker.cli import main; sys.exit(main())"
     )
-    words = ["node", "--cluster", "shop", "--data", tmp_path, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
+    words = f"node --cluster shop --data {tmp_path} --listen 127.0.0.1:0 --http 127.0.0.1:0".split()
     done = subprocess.run(
         [sys.executable, "-c", program, *words], capture_output=True, text=True, check=False
     )

@@ -157,7 +157,7 @@ def test_oracle_rejects_a_storage_that_stops_at_a_full_disk(disk: Any) -> None:
 
 def test_storage_that_fails_at_a_valid_write_is_rejected(disk: Any) -> None:
     def ask() -> None:
-        with disk._trouble():
+        with disk._planned_failure():
             raise StorageError("no such thing")
 
     rejects("disk lane", ask)

@@ -19,7 +19,7 @@ from quorker_sim.cluster.cases.knobs import JobsKnobs
 from quorker_sim.cluster.cases.lease_situations import OF_LEASES
 from quorker_sim.cluster.cases.operations import LockOp, OpKind
 from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.disks.file_disk import FileFaults, MachineDied
+from quorker_sim.disks.file_disk import FailingCalls, MachineDied
 from quorker_sim.oracles.election_situations import Elections
 from quorker_sim.oracles.lease_times import LeaseGaps
 from quorker_sim.runner.any_case import run_case
@@ -204,16 +204,16 @@ def test_coverage_notes_an_expired_lease_of_an_isolated_holder_but_not_of_a_cras
 
 def test_simulated_process_can_die_between_a_snapshot_rename_and_the_directory_sync() -> None:
     happened: list[str] = []
-    trouble = FileFaults(ForgetfulFileSystem(), happened)
-    trouble.dies_renaming = True
-    trouble("rename", "wal/2")
-    trouble("fsync_dir", "wal")
+    failing = FailingCalls(ForgetfulFileSystem(), happened)
+    failing.dies_renaming = True
+    failing("rename", "wal/2")
+    failing("fsync_dir", "wal")
     assert happened == []
-    trouble("rename", f"{SNAPSHOT_DIRECTORY}/9.tmp")
+    failing("rename", f"{SNAPSHOT_DIRECTORY}/9.tmp")
     with pytest.raises(MachineDied):
-        trouble("fsync_dir", SNAPSHOT_DIRECTORY)
+        failing("fsync_dir", SNAPSHOT_DIRECTORY)
     assert happened == ["crashed at the rename of a snapshot"]
-    trouble("fsync_dir", SNAPSHOT_DIRECTORY)
+    failing("fsync_dir", SNAPSHOT_DIRECTORY)
 
 
 def test_leadership_transfer_can_be_requested_at_any_member() -> None:

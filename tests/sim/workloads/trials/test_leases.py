@@ -45,8 +45,8 @@ from quorker_sim.cluster.generators.on_stack import AROUND_CLIENTS
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.formats import check_case
 from quorker_sim.scenario_files.scenario import parse
+from quorker_sim.stack_engine.oracles.holdings import OpenCalls
 from quorker_sim.stack_engine.oracles.lease_bounds import LeaderDelays
-from quorker_sim.stack_engine.oracles.leftovers import OpenCalls
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import after, always, around, bug, instead, planted

@@ -144,7 +144,7 @@ def examples() -> list[Case]:
 
 
 def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
-    sections = (*map(case.value_of, ("raft", "network", "disk", "machine", "sizes", "jobs")), *case.clocks)
+    sections = (*(part_of(case, name) for name in (*GROUPS, "jobs") if has_part(case, name)), *case.clocks)
     return [section for section in sections if isinstance(section, cls)]
 
 
@@ -194,9 +194,9 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     for kind in kinds:
         assert {fault.kind for fault in drawn(faults((kind,), 3, 500), 3)} == {kind}
     for case in expanded:
-        jobs, files = case.subject.clients > 0, case.disk.files
+        keys = CaseKeys.of(case)
         allowed = kinds_of_faults(
-            jobs=jobs, files=files, spares=case.subject.spares, steady=CaseKeys.of(case).steady
+            jobs=keys.jobs is not None, files=case.disk.files, spares=keys.spares, steady=keys.steady
         )
         assert {fault.kind for fault in case.plan} <= {
             *allowed,

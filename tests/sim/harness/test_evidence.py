@@ -118,7 +118,8 @@ def test_pass_counts_the_faults_and_situations_that_its_runs_show():
     simulation = Simulation(HOSTS, Asks, Hopes, faults=["crash", "isolate"])
     search, runs = simulation.check(8), [*map(simulation.run, range(8))]
     faults = [event.details for run in runs for event in run.story.events if event.kind == "fault"]
-    assert search.struck == Counter(each["fault"] for each in faults if "missed" not in each)
+    struck = (each["fault"].replace("trap", "crash at a step") for each in faults if "missed" not in each)
+    assert search.struck == Counter(struck)
     timed_out = sum(any(call.unknown for call in run.history) for run in runs)
     assert f"{search.struck['crash']} crash" in search.evidence()
     assert f"sometimes, a call times out: in {timed_out} of 8 runs" in search.evidence()

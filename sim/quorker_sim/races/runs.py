@@ -144,7 +144,7 @@ class Runs:
             .partition(f"breaks exception: {FailsAlone.__name__}")[0]
             .splitlines()
         )
-        errors = [*islice(_errors_of(story), FIRST_ERRORS_MAX)] if len(lines) > STORY_LINES_MAX else []
+        errors = [*islice(_errors_of(story), FIRST_ERRORS_MAX)]  # The end of the story may lack them.
         start = ["the first errors are:", *errors] if errors else []
         return "\n".join(map(harmless, [*start, "the story ends with:", *lines[-STORY_LINES_MAX:-1]]))
 

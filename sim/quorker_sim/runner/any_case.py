@@ -3,7 +3,12 @@
 That code is imported late, so that a run loads only what it uses. The playground has no trio.
 """
 
-__lazy_modules__ = ["quorker_sim.workloads.bare_raft.run", "quorker_sim.workloads.jobs_on_core.run"]
+__lazy_modules__ = [
+    "quorker_sim.core_engine.phases",
+    "quorker_sim.core_engine.report",
+    "quorker_sim.workloads.bare_raft.run",
+    "quorker_sim.workloads.jobs_on_core.run",
+]
 
 from collections.abc import Callable
 from functools import partial

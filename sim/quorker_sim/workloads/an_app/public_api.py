@@ -31,7 +31,7 @@ NOT_SIMULATED: Final[Mapping[str, str]] = {
         ("App.on_process_start", "App.on_process_stop", "App.load_imports"), "a run has no worker processes"
     ),
     **dict.fromkeys(
-        ("Task.deferred", "Call.deferred"),
+        ("Task.deferred", "Call.deferred", "App.early_hashes"),
         "only a database's commit needs it, and these runs have no database",
     ),
     "App.step": "it only makes a `Step`, and the steps of all runs are made once, without an App",

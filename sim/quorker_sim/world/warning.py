@@ -1,18 +1,17 @@
 """Defines the warning of a simulation, for what changes no verdict."""
 
-import os
 import sys
 import warnings
 from collections.abc import Generator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any, Final
 
 import quorker.isolation
+import quorker_sim
 
 _FOLDERS: Final = (
-    f"{Path(quorker.isolation.__file__).parent}{os.sep}",
-    f"{Path(__file__).parents[1]}{os.sep}",
+    quorker.isolation.__file__.removesuffix("__init__.py"),
+    quorker_sim.__file__.removesuffix("__init__.py"),
 )
 
 

@@ -64,7 +64,7 @@ def all_rows() -> Iterator[Row]:
     for file in sorted(GALLERY.glob("*.py")):
         for name, value in vars(importlib.import_module(file.stem)).items():
             if isinstance(value, Simulation):
-                yield Row(f"{file.stem}:{name}", type(value.code).__name__, f"{file.stem}:{name}")
+                yield Row(f"{file.stem}:{name}", type(value.subject).__name__, f"{file.stem}:{name}")
     for name, bug in database_bugs.BUGS.items():  # The campaign database-bugs tests their fixes.
         file = database_bugs.EXAMPLES / bug.file
         yield Row(name, "databases", f"{file.stem}:{name}", (), bug.symptom, file.parent)

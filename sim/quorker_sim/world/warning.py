@@ -4,14 +4,14 @@ import sys
 import warnings
 from collections.abc import Generator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 import quorker.isolation
-import quorker_sim
 
 _FOLDERS: Final = (
     quorker.isolation.__file__.removesuffix("__init__.py"),
-    quorker_sim.__file__.removesuffix("__init__.py"),
+    __file__.removesuffix(str(Path("world", "warning.py"))),
 )
 
 

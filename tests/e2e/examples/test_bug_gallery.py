@@ -60,7 +60,7 @@ def test_page_and_table_of_rates_list_each_bug(gallery):
 def test_bugs_are_found_at_their_rates_and_correct_versions_pass(gallery, kind):
     efforts = {}
     for name, rate in documented_rates().items():
-        if not rate or not isinstance(gallery[name].code, kind):
+        if not rate or not isinstance(gallery[name].subject, kind):
             continue
         seeds = range(round(EXPECTED_FAILURES / rate))
         failing = [*islice((seed for seed in seeds if gallery[name].run(seed).violation), FAILURES)]

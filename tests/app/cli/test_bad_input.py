@@ -37,11 +37,11 @@ PROGRAM = """
 import importlib._bootstrap as machinery, os, sys
 from quorker.cli import main
 
-def import_as_root(*arguments, find_and_load=machinery._find_and_load):
+def import_as_root(*arguments, find_and_load=machinery._find_and_load, **options):
     before = os.geteuid()
     os.seteuid(0)
     try:
-        return find_and_load(*arguments)
+        return find_and_load(*arguments, **options)
     finally:
         os.seteuid(before)
 

@@ -1,6 +1,7 @@
 """Provides pytest's options for the searches of simulations, and saves their failures.
 
 pytest loads this plugin in every project, so it imports the simulator only when an option is given.
+Those imports are inside functions, because pytest reads every name of a plugin, also a lazy one.
 """
 
 import os
@@ -9,12 +10,12 @@ import sys
 from collections.abc import Generator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-lazy from quorker_core.errors import InvalidInput
-lazy from quorker_sim.simulation.pytest_steering import STEERING, Failure, Steering, save_failure
+if TYPE_CHECKING:
+    from quorker_sim.simulation.pytest_steering import Failure, Steering
 
 SEARCH_OPTIONS = ("--quorker-seeds", "--quorker-first", "--quorker-time", "--quorker-replay")
 STEERING_OPTIONS = (*SEARCH_OPTIONS, "--quorker-shrink-time")
@@ -56,12 +57,14 @@ class Searches:
             self._steer(given[0])
 
     def _steer(self, option: str) -> None:
+        from quorker_core.errors import InvalidInput
+
         try:
-            steering = STEERING  # Its first use imports the simulator.
+            from quorker_sim.simulation.pytest_steering import STEERING
         except ImportError as error:
             raise pytest.UsageError(f'{option} needs pip install "quorker[sim]": {error}') from None
         try:
-            steering.set_options(*map(self._config.getoption, STEERING_OPTIONS))
+            STEERING.set_options(*map(self._config.getoption, STEERING_OPTIONS))
         except InvalidInput as error:
             raise pytest.UsageError(str(error)) from None
         self._config.add_cleanup(STEERING.set_options)
@@ -95,6 +98,8 @@ class Searches:
 
     def _save(self, run: Failure, item: pytest.Item, phase: str) -> str:
         """Save a failure, and return the line that says how to replay it."""
+        from quorker_sim.simulation.pytest_steering import save_failure
+
         config = self._config
         given = self._config.getoption("--quorker-failures")
         folder = config.rootpath / FAILURES if given is None else config.invocation_params.dir / given
